@@ -29,13 +29,11 @@ from redraft.base.denial import denies_all
 from redraft.base.limits import APPLY_SLICE_BYTES, REPLIES_BYTES_MAX
 from redraft.base.long_reply import Reply
 from redraft.base.plurals import counted
-from redraft.base.resp import error
 from redraft.commands import semantics
 from redraft.commands.blocking.awaited_entries import Awaited, awaited_in
 from redraft.commands.blocking.reserved_keys import RESERVED_MS_MAX, ReservedKeys
 from redraft.commands.blocking.wait_conditions import WaitCondition, count_available, idle_since_ms
 from redraft.commands.context import Context, Restored, Usage
-from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.gates import IMPORTS_BY_ONE_BASE, TIMELINES, WRITE_REPLY_LIMITS
 from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
@@ -475,11 +473,7 @@ class Applier:
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         self.keyspace.budget.begin_batch()
         if rewrites.is_tight(context):
-            count, end = rewrites.fitting(context, batch.commands)
-            if end < len(batch.commands):
-                refusal: list[Reply] = [error(DISKS_WITHOUT_ROOM)]
-                replies = self._execute_all(batch.first(count, end)) if count else refusal
-                return postpone_rest(replies, batch.marks)
+            return rewrites.execute_fitting(context, batch, self._execute_all)
         return self._execute_all(batch)
 
     def _execute_all(self, batch: RequestBatch) -> list[Reply]:

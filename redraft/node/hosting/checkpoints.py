@@ -42,6 +42,8 @@ ERRORS_MAX: Final = 4
 """The node stops after this many attempts in a row have failed for another reason than a shortage."""
 GARBAGE_MS: Final = 50.0
 """The pause between steps of deleting dropped data, which leaves the disk free for log syncs."""
+REPLY_WAITS_MAX: Final = 20
+"""How often reclaiming space is put off for replies that a node, which may have died, has to acknowledge."""
 LOG_FACTOR_MAX: Final = 4
 """The multiple of `snapshot_log_bytes` by which a log may grow to fill a large memtable.
 
@@ -87,6 +89,7 @@ class Checkpoints:
         self._writing = SingleTask(context.scheduler, self._run_queued)
         self._collecting = SingleTask(context.scheduler, self._collect_garbage)
         self._due: set[int] = set()
+        self._reply_waits: dict[int, int] = {}
         context.awake.ask(_due_ms)
 
     def may_begin(self) -> bool:
@@ -242,10 +245,16 @@ class Checkpoints:
             is_stored = engine.durable_index == replica.applier.applied_index
             engine.shrinkage.note(replica.data_bytes, is_stored=is_stored, is_short=self.room.is_short)
             is_due = engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing)
-            # The replies to GETDEL and LPOP contain what has just been deleted.
-            if is_due and not replica.keeps_large_replies(self.room.reply_bytes_max):
+            if is_due and not self._awaits_acknowledgement(replica):
                 self._due.add(replica.group.group_id)
         self._collecting.start()
+
+    def _awaits_acknowledgement(self, replica: Replica) -> bool:
+        """Return whether to wait, since the replies to GETDEL and LPOP contain what has just been deleted."""
+        waits = self._reply_waits.pop(group := replica.group.group_id, 0)
+        if waits < REPLY_WAITS_MAX and replica.keeps_large_replies(self.room.reply_bytes_max):
+            self._reply_waits[group] = waits + 1
+        return group in self._reply_waits
 
     def _awake_engines(self) -> list[tuple[Replica, DiskEngine]]:
         replicas = self._context.awake.replicas.values()

@@ -354,7 +354,12 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
-    return group_transactions.execute_step(ctx, words, _execute_segment, _is_denied, _admit)
+    return group_transactions.execute_step(ctx, words, _execute_segment, _is_denied, _admit_vote)
+
+
+def _admit_vote(ctx: Context, requests: Sequence[bytes], shared: Branch | None) -> None:
+    growth.admit_vote(ctx, requests)
+    _admit(ctx, requests, shared)
 
 
 def _write_set(ctx: Context, words: list[bytes]) -> Reply:

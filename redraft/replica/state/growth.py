@@ -36,6 +36,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS, COMMANDS_
 from redraft.commands.transaction import segments_of
 from redraft.replica.state import group_transactions, rewrites, write_sets
 from redraft.replica.state.rehearsal import client_commands, joined_runs
+from redraft.storage.engine.overlay import OverlayEngine
 from redraft.storage.engine.value_record import collection_id, memory_bytes
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.group_votes import GroupVotes
@@ -99,13 +100,17 @@ def _of_internal(words: list[bytes]) -> int:
 
 def admit(ctx: Context, requests: Sequence[bytes]) -> None:
     """Do `before` for a whole transaction.  Each piece may hold several requests."""
+    numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
+    if not (ctx.room_bytes and _MOVING.isdisjoint(numbers)):
+        before(ctx, ((row, words) for row, words, _request in client_commands(requests)))
+
+
+def admit_vote(ctx: Context, requests: Sequence[bytes]) -> None:
+    """Take the room for what a PREPARE's commands rewrite, which `rewrites.execute_fitting` doesn't see."""
     if rewrites.is_tight(ctx):
         size = rewrites.Rewrites(ctx.keyspace).add(client_commands(requests))
         if size > rewrites.BATCH_BYTES_MIN:
             _take(ctx, size, may_refuse=True)
-    numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
-    if not (ctx.room_bytes and _MOVING.isdisjoint(numbers)):
-        before(ctx, ((row, words) for row, words, _request in client_commands(requests)))
 
 
 def is_negligible(ctx: Context, built_bytes: float) -> bool:
@@ -115,6 +120,8 @@ def is_negligible(ctx: Context, built_bytes: float) -> bool:
 
 def before(ctx: Context, commands: Iterable[tuple[Command, Sequence[bytes]]]) -> None:
     """Take the room for the data that commands will move, or raise CommandError."""
+    if isinstance(ctx.keyspace.engine, OverlayEngine):  # This is a rehearsal, which follows `admit`.
+        return
     size = 0
     moved: dict[bytes, int] = {}  # The keys don't show yet what the earlier commands have moved to them.
     for row, words in commands:
@@ -140,6 +147,8 @@ def after(ctx: Context, row: Command, words: Sequence[bytes], built_bytes: int) 
 
     `built_bytes` is what the data has grown by, which leaves out a value that has replaced another.
     """
+    if not (ctx.keyspace.journal or ctx.keyspace.budget.is_final):  # It has written nothing.
+        return
     replacing = (spec for spec in row.key_specs if "OW" in spec.flags_of(words))
     replaced = sum(_size(ctx, words[at]) for spec in replacing for at in spec.positions(words) or ())
     if built_bytes > FREE_GROWTH_BYTES or replaced > SMALL_BYTES:

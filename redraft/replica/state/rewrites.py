@@ -3,21 +3,27 @@
 EXPIRE rewrites a value of up to 64 KiB, SETBIT a piece of a string, and LMOVE a whole element.  A thousand
 such requests fit into one entry, and no measurement of the disk comes between them.  So while the room is
 tight, a batch ends before it would rewrite half of it, and its other requests are postponed.  A transaction
-can't be cut, and has to fit (`growth`).
+can't be cut, and has to fit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from redraft.accel.scan import LOOSE, key_slot
 from redraft.base.apply_format import Format
+from redraft.base.long_reply import Reply
+from redraft.base.resp import error
 from redraft.commands.command import Command, CommandKind
 from redraft.commands.context import Context
+from redraft.commands.errors import DISKS_WITHOUT_ROOM, exec_aborted
 from redraft.commands.generic import key_commands
+from redraft.commands.reply import REFUSED
 from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of
+from redraft.replica.request import postpone_rest
+from redraft.replica.request_batch import RequestBatch
 from redraft.replica.state.rehearsal import client_commands
 from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
@@ -29,6 +35,7 @@ TIGHT_BYTES: Final[Format] = 1 << 30
 BATCH_BYTES_MIN: Final[Format] = 2 << 20
 """A batch may rewrite this much without any room, because the reserve covers it."""
 RENAMING: Final = (key_commands.rename, key_commands.renamenx)
+_APPENDING: Final = frozenset((b"lpush", b"lpushx", b"rpush", b"rpushx", b"xadd"))
 _EXEC: Final = COMMAND_IDS[b"exec"]
 
 
@@ -48,14 +55,18 @@ class Rewrites:
             # A command that only reads or replaces its first key rewrites nothing of it.
             if not row.key_specs or "RW" not in row.key_specs[0].flags_of(words):
                 continue
-            members = 0 if row.group == "generic" else max(len(words) - 2, 1)
+            if row.handler is key_commands.renamenx and self._record(words[2]):
+                continue
+            members = 0 if row.group == "generic" or row.name in _APPENDING else max(len(words) - 2, 1)
             for at in row.key_positions(words)[:1]:
                 self._add(words[at], UNLIMITED if moves_members(row, words) else members)
         return self.bytes
 
+    def _record(self, key: bytes) -> bytes | None:
+        return self._keyspace.engine.get(slot, key) if self._keyspace.serves(slot := key_slot(key)) else None
+
     def _add(self, key: bytes, members: int) -> None:
-        keyspace, slot = self._keyspace, key_slot(key)
-        if keyspace.serves(slot) and (record := keyspace.engine.get(slot, key)):
+        if record := self._record(key):
             count, size = collection_size(record) if collection_id(record) else (0, 0)
             known = self._by_key.get(key, 0)
             total = min(max(known, len(record)) + members * size // max(count, 1), memory_bytes(record))
@@ -72,17 +83,28 @@ def is_tight(ctx: Context) -> bool:
     return ctx.room_bytes < TIGHT_BYTES and ctx.keyspace.budget.buffers_writes
 
 
-def fitting(ctx: Context, data: bytes) -> tuple[int, int]:
-    """Return how many of a batch's requests fit the room, and where they end.  The first may not fit."""
+def execute_fitting(
+    ctx: Context, batch: RequestBatch, execute: Callable[[RequestBatch], list[Reply]]
+) -> list[Reply]:
+    """Execute the requests that fit the room, and postpone the others.  If none fits, refuse the first."""
     rewrites, bytes_max = Rewrites(ctx.keyspace), max(ctx.room_bytes // 2, BATCH_BYTES_MIN)
     count = end = 0
-    for request in requests_of(data):
+    for request in requests_of(batch.commands):
         words = request.words
         if is_block := request.number == _EXEC and len(words) > 3:
             rewrites.add(client_commands([segment[2] for segment in segments_of(words)]))
         elif request.number >= 0 and (row := COMMANDS[request.number & (LOOSE - 1)]).accepts(len(words)):
             rewrites.add([(row, words, None)])
-        if rewrites.bytes > bytes_max and (count or not is_block):
+        if rewrites.bytes > bytes_max:
             break
         count, end = count + 1, request.end
-    return count, end
+    else:
+        return execute(batch)
+    if not count:
+        refusal = exec_aborted(DISKS_WITHOUT_ROOM) if is_block else DISKS_WITHOUT_ROOM
+        return postpone_rest([error(refusal)], batch.marks)
+    replies = execute(first := batch.first(count, end))
+    if replies[-1] == REFUSED:  # A refusal extends to the connection's later commands.
+        last = len(first.marks) - 1
+        replies += [REFUSED] * (batch.marks[last][0] - first.marks[last][0])
+    return postpone_rest(replies, batch.marks)

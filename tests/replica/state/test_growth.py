@@ -7,10 +7,20 @@ from functools import partial
 
 import pytest
 
+from redraft.base.resp import encode_request
 from redraft.commands.command import CommandKind
+from redraft.commands.context import Context
+from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.commands.table.all_commands import COMMANDS
-from redraft.replica.request_batch import decode_batches, decode_header, encode_batch, encode_payload
+from redraft.replica.request_batch import (
+    RequestBatch,
+    decode_batches,
+    decode_header,
+    encode_batch,
+    encode_payload,
+)
+from redraft.replica.state import rewrites
 from redraft.storage.keyspace.budget import UNLIMITED
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import leave_room
@@ -156,6 +166,29 @@ def test_element_that_does_not_fit_is_not_moved(site):
     replies = call_lines(leave(site, 5 * MIB), "RPOPLPUSH {f}long f|SET {f}short 1")
     assert (str(replies[0])[:7], replies[1]) == ("MISCONF", "OK")
     assert leave(site, 50 * MIB).call("RPOPLPUSH", "{f}long", "f") == LARGE * 7
+
+
+@pytest.mark.parametrize("other", ["{f}short", "c"], ids=["one group", "two groups"])
+def test_short_transaction_that_moves_too_much_is_refused_whole(site, other):
+    assert site.client().call("RPUSH", "{f}long", LARGE * 7) == 1
+    client = leave(site, 5 * MIB)
+    assert "MISCONF" in send(client, f"MULTI; SET {other} 1; RPOPLPUSH {{f}}long f; EXEC")
+    assert client.call("EXISTS", other, "f") == 0
+
+
+def test_writes_that_store_little_beside_large_keys_need_no_room(site):
+    assert site.client().call("RPUSH", "f", *[LARGE] * 6) == 6
+    assert call_lines(leave(site, MIB), "RPUSH b 1 2 3 4 5 6|RENAMENX b f|COPY b f") == [12, 0, 0]
+
+
+def test_refusal_extends_beyond_the_cut_of_its_pipeline(site):
+    for key in "{f}1", "{f}2":
+        assert site.client().call("RPUSH", key, LARGE * 3) == 1
+    ctx = Context(site.cluster.nodes[1].replicas[1].applier.keyspace)
+    ctx.room_bytes = 1
+    data = b"".join(encode_request([b"RPOPLPUSH", key, b"f"]) for key in (b"{f}1", b"{f}2", b"{f}2"))
+    batch = RequestBatch(1, 1, 1, 1, False, [(2, 2), (1, 2)], data)
+    assert rewrites.execute_fitting(ctx, batch, lambda _: [REFUSED]) == [REFUSED, REFUSED, POSTPONED]
 
 
 def test_swapdb_must_fit_too(site):
