@@ -470,19 +470,20 @@ class Applier:
         context = self._context
         if context.semantics < WRITE_REPLY_LIMITS:
             return execute_batch(context, batch.commands, batch.marks)
+        whole = batch
+        if context.room_bytes < rewrites.TIGHT_BYTES and self.keyspace.budget.buffers_writes:
+            batch = rewrites.fitting_part(context, whole)
+            if batch is not whole and not batch.marks:
+                return rewrites.refuse_first(whole)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         self.keyspace.budget.begin_batch()
-        if rewrites.is_tight(context):
-            return rewrites.execute_fitting(context, batch, self._execute_all)
-        return self._execute_all(batch)
-
-    def _execute_all(self, batch: RequestBatch) -> list[Reply]:
-        context = self._context
         if batch.has_authors:
             replies = self._execute_by_author(batch, self.keyspace.changes or ChangeRecorder(self.keyspace))
         else:
             replies = (self.executor or execute_batch)(context, batch.commands, batch.marks)
-        return replies if context.reply_bytes_left >= 0 else postpone_rest(replies, batch.marks)
+        if context.reply_bytes_left < 0:
+            replies = postpone_rest(replies, batch.marks)
+        return replies if batch is whole else rewrites.extended(replies, batch, whole)
 
     def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[Reply]:
         """Execute a batch one connection at a time, to record which connection changed which keys."""

@@ -112,6 +112,10 @@ class DiskRoom:
         return min(self._context.config.log_bytes_max, self._log_bytes_max)
 
     @property
+    def is_half_spent(self) -> bool:
+        return self._account is not None and 2 * self._account.space < self._account.reserve
+
+    @property
     def lendable(self) -> int:
         """The free space once the engine has borrowed all that it may."""
         return self._account.space - self._account.never_lent if self._account else 0

@@ -313,7 +313,7 @@ def _as_transaction(
     ctx: Context, requests: Sequence[bytes], run: Callable[[transaction.Execute], Reply]
 ) -> Reply:
     try:
-        _admit(ctx, requests)
+        _admit(ctx, requests, None, is_vote=False)
     except CommandError as refused:
         return error(exec_aborted(refused.reply[1:]))
     # Incremental reads are disabled, because all commands of a transaction must see the same state.
@@ -324,10 +324,10 @@ def _as_transaction(
         ctx.allows_long_reads = allows_long_reads
 
 
-def _admit(ctx: Context, requests: Sequence[bytes], shared: Branch | None = None) -> None:
+def _admit(ctx: Context, requests: Sequence[bytes], shared: Branch | None, *, is_vote: bool = True) -> None:
     if ctx.write and ctx.semantics >= REQUEST_BUDGET:
         if ctx.room_bytes < UNLIMITED:
-            growth.admit(ctx, requests)
+            growth.admit(ctx, requests, is_vote=is_vote)
         admission.admit(ctx, requests, execute_served)
         if shared is not None:
             admission.check_shared_replies(ctx, shared, execute_served)
@@ -354,12 +354,7 @@ def _execute_step(ctx: Context, words: list[bytes]) -> bytes:
 
 
 def _transaction_step(ctx: Context, words: list[bytes]) -> bytes:
-    return group_transactions.execute_step(ctx, words, _execute_segment, _is_denied, _admit_vote)
-
-
-def _admit_vote(ctx: Context, requests: Sequence[bytes], shared: Branch | None) -> None:
-    growth.admit_vote(ctx, requests)
-    _admit(ctx, requests, shared)
+    return group_transactions.execute_step(ctx, words, _execute_segment, _is_denied, _admit)
 
 
 def _write_set(ctx: Context, words: list[bytes]) -> Reply:

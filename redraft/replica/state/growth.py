@@ -4,7 +4,7 @@ A write is of one of three kinds:
 
     removes    It only deletes.  It is never refused for lack of room.
     adds       `maxmemory` would deny it.  A group without room denies it too (`redraft.base.denial`).
-    rewrites   Any other, such as EXPIRE and RENAME.  It is refused once the reserve is overdrawn.
+    rewrites   Any other, such as EXPIRE and RENAME.  It is refused once the reserve runs low.
 
 A write must also fit the room, and there are three ways in which it can need much:
 
@@ -98,19 +98,16 @@ def _of_internal(words: list[bytes]) -> int:
 # ---- in an entry ----
 
 
-def admit(ctx: Context, requests: Sequence[bytes]) -> None:
+def admit(ctx: Context, requests: Sequence[bytes], *, is_vote: bool) -> None:
     """Do `before` for a whole transaction.  Each piece may hold several requests."""
-    numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
-    if not (ctx.room_bytes and _MOVING.isdisjoint(numbers)):
-        before(ctx, ((row, words) for row, words, _request in client_commands(requests)))
-
-
-def admit_vote(ctx: Context, requests: Sequence[bytes]) -> None:
-    """Take the room for what a PREPARE's commands rewrite, which `rewrites.execute_fitting` doesn't see."""
-    if rewrites.is_tight(ctx):
+    # A block within one group has passed `fitting_part`, because C may execute it without coming here.
+    if is_vote and ctx.room_bytes < rewrites.TIGHT_BYTES and ctx.keyspace.budget.buffers_writes:
         size = rewrites.Rewrites(ctx.keyspace).add(client_commands(requests))
         if size > rewrites.BATCH_BYTES_MIN:
             _take(ctx, size, may_refuse=True)
+    numbers = (number for data in joined_runs(requests) for number in scan_commands(data)[::3])
+    if not (ctx.room_bytes and _MOVING.isdisjoint(numbers)):
+        before(ctx, ((row, words) for row, words, _request in client_commands(requests)))
 
 
 def is_negligible(ctx: Context, built_bytes: float) -> bool:
@@ -160,7 +157,7 @@ def _take(ctx: Context, size: int, *, may_refuse: bool) -> None:
     if may_refuse and SPACE_PER_BYTE * size > ctx.room_bytes:
         ctx.keyspace.budget.refusal = DISKS_WITHOUT_ROOM  # This ends a rehearsal.
         raise CommandError(DISKS_WITHOUT_ROOM)
-    # A room of 0 means that the reserve is overdrawn, which only the leader can know.
+    # A room of 0 means that the reserve runs low, which only the leader can know.
     ctx.room_bytes = max(ctx.room_bytes - SPACE_PER_BYTE * size, min(ctx.room_bytes, 1))
 
 

@@ -8,10 +8,10 @@ can't be cut, and has to fit.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from redraft.accel.scan import LOOSE, key_slot
+from redraft.accel.scan import LOOSE, key_slot, scan_commands
 from redraft.base.apply_format import Format
 from redraft.base.long_reply import Reply
 from redraft.base.resp import error
@@ -79,32 +79,32 @@ def moves_members(row: Command, words: Sequence[bytes]) -> bool:
     return row.handler in RENAMING and key_slot(words[1]) != key_slot(words[2])
 
 
-def is_tight(ctx: Context) -> bool:
-    return ctx.room_bytes < TIGHT_BYTES and ctx.keyspace.budget.buffers_writes
-
-
-def execute_fitting(
-    ctx: Context, batch: RequestBatch, execute: Callable[[RequestBatch], list[Reply]]
-) -> list[Reply]:
-    """Execute the requests that fit the room, and postpone the others.  If none fits, refuse the first."""
+def fitting_part(ctx: Context, batch: RequestBatch) -> RequestBatch:
+    """Return the batch if it fits the room, or else a batch of those first requests that do."""
     rewrites, bytes_max = Rewrites(ctx.keyspace), max(ctx.room_bytes // 2, BATCH_BYTES_MIN)
-    count = end = 0
-    for request in requests_of(batch.commands):
+    end = 0
+    for count, request in enumerate(requests_of(batch.commands)):
         words = request.words
-        if is_block := request.number == _EXEC and len(words) > 3:
+        if request.number == _EXEC and len(words) > 3:
             rewrites.add(client_commands([segment[2] for segment in segments_of(words)]))
         elif request.number >= 0 and (row := COMMANDS[request.number & (LOOSE - 1)]).accepts(len(words)):
             rewrites.add([(row, words, None)])
         if rewrites.bytes > bytes_max:
-            break
-        count, end = count + 1, request.end
-    else:
-        return execute(batch)
-    if not count:
-        refusal = exec_aborted(DISKS_WITHOUT_ROOM) if is_block else DISKS_WITHOUT_ROOM
-        return postpone_rest([error(refusal)], batch.marks)
-    replies = execute(first := batch.first(count, end))
+            return batch.first(count, end)
+        end = request.end
+    return batch
+
+
+def refuse_first(batch: RequestBatch) -> list[Reply]:
+    """Return the replies to a batch whose first request doesn't fit."""
+    is_block = scan_commands(batch.commands)[0] == _EXEC
+    refusal = exec_aborted(DISKS_WITHOUT_ROOM) if is_block else DISKS_WITHOUT_ROOM
+    return postpone_rest([error(refusal)], batch.marks)
+
+
+def extended(replies: list[Reply], part: RequestBatch, whole: RequestBatch) -> list[Reply]:
+    """Return the replies to a whole batch, of which only a part was executed."""
     if replies[-1] == REFUSED:  # A refusal extends to the connection's later commands.
-        last = len(first.marks) - 1
-        replies += [REFUSED] * (batch.marks[last][0] - first.marks[last][0])
-    return postpone_rest(replies, batch.marks)
+        last = len(part.marks) - 1
+        replies += [REFUSED] * (whole.marks[last][0] - part.marks[last][0])
+    return postpone_rest(replies, whole.marks)

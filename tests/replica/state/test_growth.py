@@ -188,7 +188,9 @@ def test_refusal_extends_beyond_the_cut_of_its_pipeline(site):
     ctx.room_bytes = 1
     data = b"".join(encode_request([b"RPOPLPUSH", key, b"f"]) for key in (b"{f}1", b"{f}2", b"{f}2"))
     batch = RequestBatch(1, 1, 1, 1, False, [(2, 2), (1, 2)], data)
-    assert rewrites.execute_fitting(ctx, batch, lambda _: [REFUSED]) == [REFUSED, REFUSED, POSTPONED]
+    part = rewrites.fitting_part(ctx, batch)
+    assert part.marks == [(1, 2)]
+    assert rewrites.extended([REFUSED], part, batch) == [REFUSED, REFUSED, POSTPONED]
 
 
 def test_swapdb_must_fit_too(site):
