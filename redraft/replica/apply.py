@@ -39,6 +39,7 @@ from redraft.commands.transaction import Execute
 from redraft.raft.entry import Entry, EntryKind
 from redraft.raft.history import History, Timeline
 from redraft.raft.log_view import LogView
+from redraft.replica import tight_batches
 from redraft.replica.crash_guard import UNGUARDED, RequestFilter, decode_amended
 from redraft.replica.crash_marker import ENTRY, GROUP_BITS, Suspect
 from redraft.replica.request import postpone_rest
@@ -472,9 +473,9 @@ class Applier:
             return execute_batch(context, batch.commands, batch.marks)
         whole = batch
         if context.room_bytes < rewrites.TIGHT_BYTES and self.keyspace.budget.buffers_writes:
-            batch = rewrites.fitting_part(context, whole)
+            batch = tight_batches.fitting_part(context, whole)
             if batch is not whole and not batch.marks:
-                return rewrites.refuse_first(whole)
+                return tight_batches.refuse_first(whole)
         context.reply_bytes_left, context.long_replies = ENTRY_REPLIES_BYTES_MAX, 0
         self.keyspace.budget.begin_batch()
         if batch.has_authors:
@@ -483,7 +484,7 @@ class Applier:
             replies = (self.executor or execute_batch)(context, batch.commands, batch.marks)
         if context.reply_bytes_left < 0:
             replies = postpone_rest(replies, batch.marks)
-        return replies if batch is whole else rewrites.extended(replies, batch, whole)
+        return replies if batch is whole else tight_batches.extended(replies, batch, whole)
 
     def _execute_by_author(self, batch: RequestBatch, changes: ChangeObserver) -> list[Reply]:
         """Execute a batch one connection at a time, to record which connection changed which keys."""

@@ -2,8 +2,8 @@
 
 EXPIRE rewrites a value of up to 64 KiB, SETBIT a piece of a string, and LMOVE a whole element.  A thousand
 such requests fit into one entry, and no measurement of the disk comes between them.  So while the room is
-tight, a batch ends before it would rewrite half of it, and its other requests are postponed.  A transaction
-can't be cut, and has to fit.
+tight, a batch ends before it would rewrite half of it, and its other requests are postponed
+(`redraft.replica.tight_batches`).  A transaction can't be cut, and has to fit.
 """
 
 from __future__ import annotations
@@ -11,21 +11,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from redraft.accel.scan import LOOSE, key_slot, scan_commands
+from redraft.accel.scan import key_slot
 from redraft.base.apply_format import Format
-from redraft.base.long_reply import Reply
-from redraft.base.resp import error
 from redraft.commands.command import Command, CommandKind
-from redraft.commands.context import Context
-from redraft.commands.errors import DISKS_WITHOUT_ROOM, exec_aborted
 from redraft.commands.generic import key_commands
-from redraft.commands.reply import REFUSED
-from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
-from redraft.commands.transaction import segments_of
-from redraft.replica.request import postpone_rest
-from redraft.replica.request_batch import RequestBatch
-from redraft.replica.state.rehearsal import client_commands
-from redraft.replica.state.slot_guard import requests_of
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.keyspace.keyspace import Keyspace
@@ -35,8 +24,6 @@ TIGHT_BYTES: Final[Format] = 1 << 30
 BATCH_BYTES_MIN: Final[Format] = 2 << 20
 """A batch may rewrite this much without any room, because the reserve covers it."""
 RENAMING: Final = (key_commands.rename, key_commands.renamenx)
-_APPENDING: Final = frozenset((b"lpush", b"lpushx", b"rpush", b"rpushx", b"xadd"))
-_EXEC: Final = COMMAND_IDS[b"exec"]
 
 
 class Rewrites:
@@ -57,7 +44,7 @@ class Rewrites:
                 continue
             if row.handler is key_commands.renamenx and self._record(words[2]):
                 continue
-            members = 0 if row.group == "generic" or row.name in _APPENDING else max(len(words) - 2, 1)
+            members = 0 if row.group == "generic" or row.only_adds else max(len(words) - 2, 1)
             for at in row.key_positions(words)[:1]:
                 self._add(words[at], UNLIMITED if moves_members(row, words) else members)
         return self.bytes
@@ -77,34 +64,3 @@ class Rewrites:
 def moves_members(row: Command, words: Sequence[bytes]) -> bool:
     """Return whether a command renames a key to another slot.  Members are stored by slot."""
     return row.handler in RENAMING and key_slot(words[1]) != key_slot(words[2])
-
-
-def fitting_part(ctx: Context, batch: RequestBatch) -> RequestBatch:
-    """Return the batch if it fits the room, or else a batch of those first requests that do."""
-    rewrites, bytes_max = Rewrites(ctx.keyspace), max(ctx.room_bytes // 2, BATCH_BYTES_MIN)
-    end = 0
-    for count, request in enumerate(requests_of(batch.commands)):
-        words = request.words
-        if request.number == _EXEC and len(words) > 3:
-            rewrites.add(client_commands([segment[2] for segment in segments_of(words)]))
-        elif request.number >= 0 and (row := COMMANDS[request.number & (LOOSE - 1)]).accepts(len(words)):
-            rewrites.add([(row, words, None)])
-        if rewrites.bytes > bytes_max:
-            return batch.first(count, end)
-        end = request.end
-    return batch
-
-
-def refuse_first(batch: RequestBatch) -> list[Reply]:
-    """Return the replies to a batch whose first request doesn't fit."""
-    is_block = scan_commands(batch.commands)[0] == _EXEC
-    refusal = exec_aborted(DISKS_WITHOUT_ROOM) if is_block else DISKS_WITHOUT_ROOM
-    return postpone_rest([error(refusal)], batch.marks)
-
-
-def extended(replies: list[Reply], part: RequestBatch, whole: RequestBatch) -> list[Reply]:
-    """Return the replies to a whole batch, of which only a part was executed."""
-    if replies[-1] == REFUSED:  # A refusal extends to the connection's later commands.
-        last = len(part.marks) - 1
-        replies += [REFUSED] * (whole.marks[last][0] - part.marks[last][0])
-    return postpone_rest(replies, whole.marks)

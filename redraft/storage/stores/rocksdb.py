@@ -15,7 +15,6 @@ import contextlib
 import errno
 import functools
 import importlib
-import threading
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import accumulate, islice
@@ -246,7 +245,6 @@ class RocksDBStore:
         "_path",
         "_pause",
         "_refusals",
-        "_reopening",
         "_write_options",
         "tells_waits",
     )
@@ -274,8 +272,6 @@ class RocksDBStore:
         """The directory's modification time when it last had all its files."""
         self._refusals = 0
         """The number of batches in a row that RocksDB has refused because of an earlier error."""
-        self._reopening = threading.Lock()
-        """Keeps a copy, which begins by pausing the compactions, from beginning while the store is closed."""
         self._write_options = WriteOptions()
         vars_of: Any = self._write_options  # The type stub wrongly declares `disable_wal` as a method.
         vars_of.disable_wal = True
@@ -482,7 +478,7 @@ class RocksDBStore:
             Checkpoint(self._db).create_checkpoint(str(partial))
 
     def pause_compactions(self) -> None:
-        with self._reopening, _errors(self._path):
+        with _errors(self._path):
             self._compactions.pause()
 
     def resume_compactions(self) -> None:
@@ -497,17 +493,15 @@ class RocksDBStore:
         Once a compaction has found no space, an open store refuses any whose input would not fit again,
         however little it would write.
         """
-        if not (self._compactions.is_stuck and self._reopening.acquire(blocking=False)):
+        compactions = self._compactions
+        if not compactions.is_stuck or lacks_space(self._path, REOPENING_BYTES) or not compactions.retire():
             return
+        self.close()
         try:
-            if self._compactions.is_stuck and not lacks_space(self._path, REOPENING_BYTES):
-                self.close()
-                self._open()
-                self.reclaim(anew=True)
+            self._open()
         except OSError as error:
             raise StorageFailedError(f"{self._path} can't be reopened: {error}; this node stops") from error
-        finally:
-            self._reopening.release()
+        self.reclaim(anew=True)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:
         with _errors(self._path):

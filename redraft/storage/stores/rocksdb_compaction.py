@@ -165,9 +165,28 @@ class Compactions:
     """Compacts one store.  The thread that writes to the store calls the methods."""
 
     __slots__ = (
-        "_batches", "_closed", "_db", "_deleted", "_deleted_rows", "_failed", "_failure", "_failures",
-        "_is_queued", "_levels", "_path", "_paused_writes", "_pauses", "_reclaimed", "_requested", "_running",
-        "_state", "_steps", "_upper_bytes", "_wanted", "changing",
+        "_batches",
+        "_closed",
+        "_db",
+        "_deleted",
+        "_deleted_rows",
+        "_failed",
+        "_failure",
+        "_failures",
+        "_is_queued",
+        "_is_retired",
+        "_levels",
+        "_path",
+        "_paused_writes",
+        "_pauses",
+        "_reclaimed",
+        "_requested",
+        "_running",
+        "_state",
+        "_steps",
+        "_upper_bytes",
+        "_wanted",
+        "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
@@ -185,7 +204,7 @@ class Compactions:
         self._levels = LEVEL_0_FILES, LEVEL_BASE_BYTES
         self._state = threading.Lock()
         """Guards `_is_queued` and the counts of requests."""
-        self._is_queued = self._failed = False
+        self._is_queued = self._failed = self._is_retired = False
         self._failure = ""
         """The last unexpected error, which is logged once."""
         self._failures = 0
@@ -322,14 +341,17 @@ class Compactions:
 
     def pause(self) -> None:
         """Pause automatic compactions for a few writes, unless they are already behind."""
-        self._pauses += 1
+        with self._state:
+            if self._is_retired:
+                raise OSError(errno.EAGAIN, "The store is being reopened", str(self._path))
+            self._pauses += 1
         if self._paused_writes is None and not self._closed.is_set() and self.debt <= PAUSED_DEBT_MAX:
             self._paused_writes = 0
             self._set(disable_auto_compactions="true")
 
     def resume(self) -> None:
         """Undo one `pause`, and restart automatic compactions after the last."""
-        self._pauses -= 1
+        self._pauses = max(self._pauses - 1, 0)  # The `pause` may have failed.
         if not self._pauses and self._paused_writes is not None and not self._closed.is_set():
             self._end_pause()
 
@@ -341,8 +363,14 @@ class Compactions:
 
     @property
     def is_stuck(self) -> bool:
-        """Whether reclaiming keeps failing, while no copy is being sent."""
-        return self._failures >= FAILURES_MAX and not self._pauses
+        """Whether reclaiming keeps failing."""
+        return self._failures >= FAILURES_MAX
+
+    def retire(self) -> bool:
+        """Let no further copy begin, unless one is being sent.  Return whether the store may be closed."""
+        with self._state:
+            self._is_retired = not self._pauses
+        return self._is_retired
 
     def reclaim(self, *, anew: bool, only: Sequence[KeyRange]) -> bool:
         if anew:

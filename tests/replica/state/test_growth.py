@@ -13,6 +13,7 @@ from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.replica import tight_batches
 from redraft.replica.request_batch import (
     RequestBatch,
     decode_batches,
@@ -20,7 +21,6 @@ from redraft.replica.request_batch import (
     encode_batch,
     encode_payload,
 )
-from redraft.replica.state import rewrites
 from redraft.storage.keyspace.budget import UNLIMITED
 from tests.rules import checks, storage_rules
 from tests.support.node.cluster_in_memory import leave_room
@@ -188,9 +188,9 @@ def test_refusal_extends_beyond_the_cut_of_its_pipeline(site):
     ctx.room_bytes = 1
     data = b"".join(encode_request([b"RPOPLPUSH", key, b"f"]) for key in (b"{f}1", b"{f}2", b"{f}2"))
     batch = RequestBatch(1, 1, 1, 1, False, [(2, 2), (1, 2)], data)
-    part = rewrites.fitting_part(ctx, batch)
+    part = tight_batches.fitting_part(ctx, batch)
     assert part.marks == [(1, 2)]
-    assert rewrites.extended([REFUSED], part, batch) == [REFUSED, REFUSED, POSTPONED]
+    assert tight_batches.extended([REFUSED], part, batch) == [REFUSED, REFUSED, POSTPONED]
 
 
 def test_swapdb_must_fit_too(site):
