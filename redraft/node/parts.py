@@ -186,6 +186,7 @@ class NodeParts:
         )
         room.is_writing, room.changed = self.snapshots.is_writing, self._room_changed
         room.is_denying = lambda: NO_DISK_ROOM in (heartbeat.denial(each.group) for each in replicas.values())
+        room.rejects_entries = lambda: health.is_full and not (context.checkpoints_fail or health.shortage)
         room.of_siblings = partial(self._room_of_siblings, startup.known_members)
         self.file_check = FileCheck(health, self.submit_save, context.now_ms, self.snapshots.rewrite)
         self.hosted.before_release = self.snapshots.cancel

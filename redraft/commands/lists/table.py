@@ -138,6 +138,7 @@ _COMMANDS = (
         "lrem", 4, "write", ONE_KEY, "RW delete",
         since="1.0.0", summary="Removes elements that equal a value from a list", usage="key count element",
         complexity=_BY_SIZE, handler=list_commands.lrem, verbatim=True, cost=costs.SHIFTS_ELEMENTS,
+        rewrites=True,
     ),
     _list(
         "ltrim", 4, "write", ONE_KEY, "RW delete", trims=True,

@@ -42,8 +42,8 @@ ERRORS_MAX: Final = 4
 """The node stops after this many attempts in a row have failed for another reason than a shortage."""
 GARBAGE_MS: Final = 50.0
 """The pause between steps of deleting dropped data, which leaves the disk free for log syncs."""
-REPLY_WAITS_MAX: Final = 20
-"""How often reclaiming space is put off for replies that a node, which may have died, has to acknowledge."""
+REPLY_WAIT_MS: Final = 5000.0
+"""How long a checkpoint is put off for replies that a node, which may have died, has to acknowledge."""
 LOG_FACTOR_MAX: Final = 4
 """The multiple of `snapshot_log_bytes` by which a log may grow to fill a large memtable.
 
@@ -89,7 +89,8 @@ class Checkpoints:
         self._writing = SingleTask(context.scheduler, self._run_queued)
         self._collecting = SingleTask(context.scheduler, self._collect_garbage)
         self._due: set[int] = set()
-        self._reply_waits: dict[int, int] = {}
+        self._put_off_ms: dict[int, float] = {}
+        """Maps each group whose checkpoint waits for an acknowledgement to the end of that wait."""
         context.awake.ask(_due_ms)
 
     def may_begin(self) -> bool:
@@ -99,7 +100,9 @@ class Checkpoints:
     @property
     def idle(self) -> bool:
         """Whether no checkpoint or garbage collection is running or due."""
-        return self.may_begin() and not (self._collecting.is_running or self._due or self.memtables.due())
+        return self.may_begin() and not (
+            self._collecting.is_running or self._due or self._put_off_ms or self.memtables.due()
+        )
 
     def is_current(self, replica: Replica, engine: DiskEngine) -> bool:
         """Return whether a replica is still hosted on this node and still uses the given engine."""
@@ -130,18 +133,27 @@ class Checkpoints:
     def begin_due(self) -> None:
         """Start the checkpoints that were requested or are needed to free memory, if the worker is free."""
         if self.may_begin():
+            self._due.update(self._put_off_ms)
             for group in self.memtables.due():
                 self._begin_if_possible(group)
         while self._due and self.may_begin():
             self._begin_if_possible(self._due.pop())
 
     def _begin_if_possible(self, group: int) -> None:
-        replica = self._replicas.get(group)
+        replica, now_ms = self._replicas.get(group), self._context.now_ms()
+        until_ms = self._put_off_ms.pop(group, now_ms + REPLY_WAIT_MS)
         if (
-            replica is not None
-            and replica.disk is not None
-            and not (replica.raft.is_uninitialized or replica.is_checkpointing)
+            replica is None
+            or replica.disk is None
+            or replica.raft.is_uninitialized
+            or replica.is_checkpointing
         ):
+            return
+        # A checkpoint stores the replies that the sessions keep, and can't drop them if it finds no space.
+        if now_ms < until_ms and replica.keeps_large_replies(self.room.reply_bytes_max):
+            self._put_off_ms[group], replica.disk.is_checkpoint_put_off = until_ms, True
+            self._work.stepped(replica)  # Applying may have been stalled.
+        else:
             self.begin(replica)
 
     # ---- writing ----
@@ -156,6 +168,7 @@ class Checkpoints:
         assert engine is not None
         self._context.awake.wake(replica)
         self._due.discard(group)
+        self._put_off_ms.pop(group, None)
         self.memtables.checkpoint_begins(group, engine.dirty_bytes)
         replica.begin_checkpoint(engine)
         self._queued.append(partial(self._write, replica, engine, then))
@@ -244,17 +257,9 @@ class Checkpoints:
         for replica, engine in self._awake_engines():
             is_stored = engine.durable_index == replica.applier.applied_index
             engine.shrinkage.note(replica.data_bytes, is_stored=is_stored, is_short=self.room.is_short)
-            is_due = engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing)
-            if is_due and not self._awaits_acknowledgement(replica):
+            if engine.shrinkage.is_due or (engine.slows_reads and not engine.checkpointing):
                 self._due.add(replica.group.group_id)
         self._collecting.start()
-
-    def _awaits_acknowledgement(self, replica: Replica) -> bool:
-        """Return whether to wait, since the replies to GETDEL and LPOP contain what has just been deleted."""
-        waits = self._reply_waits.pop(group := replica.group.group_id, 0)
-        if waits < REPLY_WAITS_MAX and replica.keeps_large_replies(self.room.reply_bytes_max):
-            self._reply_waits[group] = waits + 1
-        return group in self._reply_waits
 
     def _awake_engines(self) -> list[tuple[Replica, DiskEngine]]:
         replicas = self._context.awake.replicas.values()

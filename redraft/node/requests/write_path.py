@@ -91,7 +91,7 @@ class WritePath:
             heartbeat = self._node.heartbeat
             deny_oom, now_ms = heartbeat.denial(replica.group), context.now_ms()
             if deny_oom == NO_DISK_ROOM:
-                self._room, self._room_due_ms = int(self._may_rewrite(replica)), 0.0
+                self._room, self._room_due_ms = int(health.room.may_rewrite), 0.0
             elif now_ms >= self._room_due_ms:
                 self._room, self._room_due_ms = self._room_to_record(replica), now_ms + ROOM_MS
             replica.propose(
@@ -107,12 +107,6 @@ class WritePath:
             self.sent_ms = now_ms
             replica.proposed.append((raft.log.last_index, now_ms))
         return True
-
-    def _may_rewrite(self, replica: Replica) -> bool:
-        """Return whether a full disk can spare the space for EXPIRE.  LMDB would not give it back."""
-        room = self._node.health.room
-        keeps_space = replica.disk is not None and replica.disk.store.usage(0).keeps_working_bytes
-        return not (room.is_overdrawn and (keeps_space or room.is_half_spent))
 
     def _room_to_record(self, replica: Replica) -> int:
         """Return the group's room, or UNLIMITED if no entry is likely to take as much."""

@@ -57,7 +57,15 @@ class Lent(IntEnum):
     """The engine's part without the share of the compactions."""
     ENGINE = auto()
     ALL = auto()
-    """Everything but the part for a start, because a write has failed although it had the engine's part."""
+    """All but most of the part for a start, because a write has failed although it had the engine's part."""
+
+
+class LogSpace(IntEnum):
+    ENOUGH = auto()
+    FULL = auto()
+    """The log gets one segment."""
+    BLOCKED = auto()
+    """It stays full, as when it must store or copy an entry larger than a segment, and gets what it may."""
 
 
 class Engines:
@@ -68,7 +76,7 @@ class Engines:
     ) -> None:
         """Take the sizes of each last and next snapshot, and each store's usage and unstored bytes."""
         self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
-        self.has_stores = self.are_compacting = False
+        self.has_stores = self.are_compacting = self.keep_space = False
         growth = working = kept = 0
         compactions = [0] * COMPACTIONS_MAX
         for old, new in snapshots:
@@ -82,6 +90,7 @@ class Engines:
             else:
                 compactions.append(usage.working_bytes)
             self.has_stores = True
+            self.keep_space |= usage.keeps_working_bytes
             self.live_bytes += usage.live_bytes
             self._reusable_bytes += usage.reusable_bytes
             self._gap_bytes += usage.gap_bytes
@@ -183,14 +192,14 @@ class Plan(NamedTuple):
     """The free space that the log must leave to the engine."""
 
 
-def plan(account: Account, lent: Lent, *, log_is_full: bool, needs_deletions: bool) -> Plan:
+def plan(account: Account, lent: Lent, log: LogSpace, *, needs_deletions: bool) -> Plan:
     """Divide the space between the file, the engine and the log.
 
     The log stops before the engine loses the means to compact it, unless the node `needs_deletions`.
     """
     measures, segment = account.measures, account.measures.segment
     lent_bytes, spared = account.part(lent), 0 if needs_deletions else account.for_engine
-    frees_segment = log_is_full or lent is Lent.ALL
+    frees_segment = log > LogSpace.ENOUGH or lent is Lent.ALL
     for_start = account.never_lent
     kept = for_start + account.for_log * (not frees_segment) + max(spared - lent_bytes, 0)
     # A user's quota makes writes fail although there seems to be space.
@@ -198,8 +207,12 @@ def plan(account: Account, lent: Lent, *, log_is_full: bool, needs_deletions: bo
     usable = measures.held if may_have_quota else account.space
     # A segment takes a little more than its size, and the file isn't resized for a small difference.
     for_segment = (segment + segment // MARGIN_SHARE) * frees_segment
-    size = max(usable - lent_bytes - for_segment, min(measures.held, kept))
-    size = min(size, for_start if lent is Lent.ALL else account.reserve)
+    # Room that consists of free pages is no help to the small files that the node writes.
+    for_files = min(measures.engines.credit(account.reserve), segment // METADATA_SHARE)
+    wanted = 0 if log is LogSpace.BLOCKED else usable - lent_bytes - for_segment - for_files
+    size = min(max(wanted, min(measures.held, kept)), account.reserve)
+    if lent is Lent.ALL:  # The log may have taken all the rest, and even an empty snapshot needs a block.
+        size = min(size, for_start - for_start // MARGIN_SHARE)
     slack = account.reserve // SLACK_SHARE if account.has_plenty else segment // MARGIN_SHARE // 4
     # How much of its part a store has used is unknown, so a log that lacks its own may take it.
     shields = lent > Lent.NOTHING and (not measures.engines.has_stores or measures.log_surplus > 0)

@@ -29,6 +29,7 @@ from redraft.node.runtime.disk_account import (
     Account,
     Engines,
     Lent,
+    LogSpace,
     Measures,
     plan,
 )
@@ -52,6 +53,8 @@ LEVELS_PER_DOUBLING: Final = 256
 COPY_MARGIN_SHARE: Final = 32
 COPY_MARGIN_BYTES: Final = 8 << 20
 """A copy must leave this much room and 1/COPY_MARGIN_SHARE of its size, because measurements lag."""
+BLOCKED_MS: Final = 3000.0
+"""A log that has been full for this long, while no snapshot or checkpoint was written, is blocked."""
 YIELD_MS: Final = 4000.0
 """The longest wait of a checkpoint for compactions, which may be failing."""
 
@@ -67,6 +70,8 @@ class DiskRoom:
     """Returns whether a group of this node denies writes for lack of room."""
     of_siblings: Callable[[], int]
     """Returns the least room that another process on this disk has."""
+    rejects_entries: Callable[[], bool]
+    """Returns whether the log has no space for an entry that it was offered."""
     changed: Callable[[], None]
     """Called when the node becomes short, or has room again."""
 
@@ -83,7 +88,7 @@ class DiskRoom:
         self._replicas = replicas
         self._store = store
         self._file = None if path is None else ReserveFile(store.files, path)
-        self.is_writing = self.is_denying = self.of_siblings = self.changed = unwired
+        self.is_writing = self.is_denying = self.of_siblings = self.rejects_entries = self.changed = unwired
         self.bytes: int | None = None
         """The room, which is negative if the reserve is incomplete."""
         self.is_short = False
@@ -104,7 +109,7 @@ class DiskRoom:
         self._weights: dict[int, tuple[int, int]] = {}
         """Maps each group to the index of its snapshot and to the `weight` of the keys in it."""
         self._lent, self._is_resizing = Lent.NOTHING, False
-        self._due_ms = 0.0
+        self._due_ms = self._log_had_space_ms = 0.0
 
     @property
     def log_bytes_max(self) -> int:
@@ -112,8 +117,13 @@ class DiskRoom:
         return min(self._context.config.log_bytes_max, self._log_bytes_max)
 
     @property
-    def is_half_spent(self) -> bool:
-        return self._account is not None and 2 * self._account.space < self._account.reserve
+    def may_rewrite(self) -> bool:
+        """Whether the reserve can spare the space for EXPIRE.  LMDB would not give it back."""
+        if not self.is_overdrawn:
+            return True
+        if (account := self._account) is None or account.measures.engines.keep_space:
+            return False
+        return 2 * account.space >= account.reserve
 
     @property
     def lendable(self) -> int:
@@ -265,7 +275,10 @@ class DiskRoom:
             return None
         account = self._account = Account.of(measures)
         context, engines, segment = self._context, measures.engines, measures.segment
-        self._set_room(account.room, segment // MARGIN_SHARE)
+        log_space = self._log_space()
+        # More data would take the space that a failed snapshot or the log is waiting for.
+        is_waiting = log_space is LogSpace.BLOCKED or (self.snapshot_failures and self._has_long_logs())
+        self._set_room(min(account.room, 0) if is_waiting else account.room, segment // MARGIN_SHARE)
         self.is_overdrawn = account.room < -segment
         context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
         self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
@@ -276,13 +289,24 @@ class DiskRoom:
         file_bytes, shielded_bytes = plan(
             account,
             max(self._lent, Lent.ENGINE) if engines.are_compacting and self.is_short else self._lent,
-            log_is_full=self._log.shortage_errno() in NO_SPACE,
-            needs_deletions=is_stuck and self.is_denying(),
+            log_space,
+            needs_deletions=(is_stuck or log_space is LogSpace.BLOCKED) and self.is_denying(),
         )
         # A log that finds other free space is on a volume of its own.
         shares_volume = shielded_bytes and abs((self._log.free_bytes() or 0) - measures.free) < segment
         self._log.leave_free(shielded_bytes if shares_volume else 0)
         return file_bytes
+
+    def _log_space(self) -> LogSpace:
+        now_ms, is_full = self._context.now_ms(), self._log.shortage_errno() in NO_SPACE
+        if self.is_writing() or not self.rejects_entries():
+            self._log_had_space_ms = now_ms
+        if now_ms > self._log_had_space_ms + BLOCKED_MS:
+            return LogSpace.BLOCKED
+        return LogSpace.FULL if is_full else LogSpace.ENOUGH
+
+    def _has_long_logs(self) -> bool:
+        return sum(each.raft.log.bytes for each in self._replicas.values()) > self.log_bytes_max
 
     def _set_room(self, room: int, margin: int) -> None:
         was_short, directory = self.is_short, self._context.config.dir

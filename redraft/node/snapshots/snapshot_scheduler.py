@@ -327,7 +327,8 @@ class SnapshotScheduler:
             room.written_bytes = 0 if writer.error else writer.size - writer.unwritten_bytes
             if self._budget.available > 0 and writer.unwritten_bytes <= UNWRITTEN_BYTES_MAX:
                 blocks = b"".join(builder.step(STEP_KEYS, STEP_BYTES))
-                room.lend(Lent.ENGINE, 2 * (writer.unwritten_bytes + len(blocks)), room.snapshot_failures)
+                wanted = Lent.ALL if room.snapshot_failures > 1 else Lent.ENGINE
+                room.lend(wanted, 2 * (writer.unwritten_bytes + len(blocks)), room.snapshot_failures)
                 writer.write(blocks)
                 self._budget.spend(len(blocks))
         try:

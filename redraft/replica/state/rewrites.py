@@ -1,9 +1,9 @@
 """Bounds the stored data that many small requests make a disk engine write again.
 
-EXPIRE rewrites a value of up to 64 KiB, SETBIT a piece of a string, and LMOVE a whole element.  A thousand
-such requests fit into one entry, and no measurement of the disk comes between them.  So while the room is
-tight, a batch ends before it would rewrite half of it, and its other requests are postponed
-(`redraft.replica.tight_batches`).  A transaction can't be cut, and has to fit.
+EXPIRE rewrites a value of up to 64 KiB, SETBIT a piece of a string, LMOVE an element, and LREM the elements
+that it shifts.  A thousand such requests fit into one entry, and no measurement of the disk comes between
+them.  So while the room is tight, a batch ends before it would rewrite half of it, and its other requests are
+postponed (`redraft.replica.tight_batches`).  A transaction can't be cut, and has to fit.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Final
 from redraft.accel.scan import key_slot
 from redraft.base.apply_format import Format
 from redraft.commands.command import Command, CommandKind
+from redraft.commands.costs import SHIFTS_ELEMENTS
 from redraft.commands.generic import key_commands
 from redraft.storage.engine.value_record import collection_id, collection_size, memory_bytes
 from redraft.storage.keyspace.budget import UNLIMITED
@@ -45,8 +46,10 @@ class Rewrites:
             if row.handler is key_commands.renamenx and self._record(words[2]):
                 continue
             members = 0 if row.group == "generic" or row.only_adds else max(len(words) - 2, 1)
+            if row.cost is SHIFTS_ELEMENTS or moves_members(row, words):
+                members = UNLIMITED
             for at in row.key_positions(words)[:1]:
-                self._add(words[at], UNLIMITED if moves_members(row, words) else members)
+                self._add(words[at], members)
         return self.bytes
 
     def _record(self, key: bytes) -> bytes | None:

@@ -372,7 +372,9 @@ class ScriptHost(Host[Job]):
                 return denied(self._deny_oom)
             if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
                 raise AbortError(error(FULL_INDEXES))
-        if self._is_overdrawn and command.denied_on_oom:
+        if self._is_overdrawn and (
+            command.denied_on_oom or (command.rewrites and not self._node.health.room.may_rewrite)
+        ):
             raise AbortError(error(DISKS_WITHOUT_ROOM))
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)
 

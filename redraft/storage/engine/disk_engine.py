@@ -145,6 +145,8 @@ class DiskEngine(LayeredStore, Engine):
             weakref.proxy(self), self.memtable_bytes_max // 2
         )
         self.shrinkage = Shrinkage()
+        self.is_checkpoint_put_off = False
+        """Whether a due checkpoint waits for an entry, so that a full memtable must not stall applying."""
         self._batch: CheckpointBatch | None = None
         """The checkpoint in progress, or None."""
         self._read_view: DiskReadView | None = None
@@ -525,7 +527,7 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def write_stalled(self) -> bool:
-        return self.dirty_bytes > self.stall_bytes
+        return self.dirty_bytes > self.stall_bytes and not self.is_checkpoint_put_off
 
     @property
     def checkpointing(self) -> bool:
@@ -534,7 +536,7 @@ class DiskEngine(LayeredStore, Engine):
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """Freeze the memtable for a checkpoint, which will also store the metadata `checkpoint`."""
         assert self._batch is None
-        state = self.state
+        state, self.is_checkpoint_put_off = self.state, False
         state.kinds = self._stored_kinds()
         state.slot_sizes = self.sizes.nonzero()
         state.expiry_bounds = self.expiry_queue.bounds
@@ -543,7 +545,7 @@ class DiskEngine(LayeredStore, Engine):
             metadata[RECLAIM_KEY] = b""
         self._batch = CheckpointBatch(
             index=self.last_applied,
-            size=self._next_batch_bytes,
+            size=self._next_batch_bytes + len(checkpoint),
             memtable=self._memtable,
             cache=self.table,
             state=EngineState(state.first_version, dict(state.slot_versions)),

@@ -312,6 +312,8 @@ class WriteAheadLog:
         It collects garbage, and seals the log when it is idle.  Raises StorageFailedError or CorruptionError
         if live records cannot be read.
         """
+        if self._waiting:  # No event tells of the space that a large entry waits for.
+            self._submit_waiting()
         self.collect()
         self._end_bulk()
         if self._batch or self._sequence != self._written:
@@ -447,7 +449,7 @@ class WriteAheadLog:
             self._waiting_bytes -= len(self._waiting.popleft()[1])
 
     def _submit(self, address: int, batch: bytearray) -> bool:
-        """Pass a batch to the writer.  Returns False if it has to wait for the next segment."""
+        """Pass a batch to the writer.  Returns False if it has to wait for the next segment, or for space."""
         newest = self._newest
         offset = DATA_START + address - newest.start
         wants_next_segment = offset + len(batch) > newest.size or self._leaves_segment
@@ -455,6 +457,8 @@ class WriteAheadLog:
             if not (self._fit_spare(len(batch)) and self._begin_segment(address)):
                 return False
             newest, offset = self._newest, DATA_START
+        if offset + len(batch) > newest.size and not self._extend_newest(offset + len(batch)):
+            return False  # The space for which `has_room` accepted a large entry has gone since.
         self._writer.submit(self._fd, offset, batch, newest.seed, offset == DATA_START)
         self._submitted += 1
         self._end = address + len(batch)

@@ -14,8 +14,16 @@ from redraft.base.denial import NO_DISK_ROOM
 from redraft.base.resp import error
 from redraft.commands.errors import DISKS_WITHOUT_ROOM
 from redraft.commands.semantics import FLOOR
-from redraft.node.runtime.disk_account import STORE_WORKING_BYTES, Account, Engines, Lent, Measures, plan
-from redraft.node.runtime.disk_room import PLENTY_MS, YIELD_MS, DiskRoom
+from redraft.node.runtime.disk_account import (
+    STORE_WORKING_BYTES,
+    Account,
+    Engines,
+    Lent,
+    LogSpace,
+    Measures,
+    plan,
+)
+from redraft.node.runtime.disk_room import BLOCKED_MS, PLENTY_MS, YIELD_MS, DiskRoom
 from redraft.node.startup.data_directory import DataDirectory
 from redraft.replica.request_batch import decode_header, encode_payload
 from redraft.simulation.runs.run import Shape
@@ -396,7 +404,7 @@ def test_checkpoint_waits_for_a_growing_reserve_and_gets_more_as_soon_as_it_fail
         while cluster.run(100, until=bool) or jobs:
             job, done = jobs.pop(0)
             done(job())
-    assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (pytest.approx(6 << 20, rel=0.01), 0)]
+    assert found == [(pytest.approx(2 << 20, rel=0.1), 0), (pytest.approx(7 << 20, rel=0.01), 0)]
 
 
 def room_with_a_snapshot(
@@ -486,7 +494,7 @@ def room_with_stores(cluster: Cluster, usages: list[Usage]) -> tuple[DiskRoom, A
     replicas = dict(enumerate(map(replica_with, usages)))
     room = DiskRoom(cluster.nodes[1].context, log, replicas, store, Path("reserve"))
     room.is_writing, room.is_denying, room.changed = lambda: True, bool, int
-    room.of_siblings = lambda: UNLIMITED
+    room.of_siblings, room.rejects_entries = lambda: UNLIMITED, bool
     for _ in range(4):
         room.measure()
         cluster.run(PLENTY_MS)
@@ -599,6 +607,27 @@ def test_full_log_gets_a_segment_that_lacks_only_a_few_blocks(lacking: int) -> N
     segment = 4 << 20
     held, free = 15 << 20, segment - lacking
     measures = Measures(held, free, 2 * segment, segment, segment, 2, Engines([], [], segment), 0)
-    size = plan(Account.of(measures), Lent.NOTHING, log_is_full=True, needs_deletions=False).file_bytes
+    size = plan(Account.of(measures), Lent.NOTHING, LogSpace.FULL, needs_deletions=False).file_bytes
     assert size is not None
     assert free + held - size > segment
+
+
+def test_log_that_stays_full_makes_the_node_short_and_gets_the_part_of_the_engine() -> None:
+    cluster, size = elected_cluster(), 40 << 20
+    room, disk, _log = room_with_a_snapshot(cluster, size)
+    disk.space += 8 << 20
+    room.is_writing, room.rejects_entries, room.of_siblings = bool, lambda: True, lambda: UNLIMITED
+    room.measure()
+    assert (room.is_short, disk.held > size) == (False, True)
+    cluster.run(BLOCKED_MS + PLENTY_MS)
+    room.measure()
+    cluster.run(100)
+    assert (room.is_short, disk.held > size) == (True, False)
+
+
+def test_free_pages_leave_some_free_space_for_small_files() -> None:
+    segment, usage = 4 << 20, Usage(1 << 20, 0, 50 << 20)
+    measures = Measures(12 << 20, 0, 3 * segment, segment, segment, 2, Engines([], [(usage, 0)], segment), 0)
+    account = Account.of(measures)
+    assert account.room > 0
+    assert plan(account, Lent.NOTHING, LogSpace.ENOUGH, needs_deletions=False).file_bytes < measures.held

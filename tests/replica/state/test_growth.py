@@ -13,7 +13,10 @@ from redraft.commands.context import Context
 from redraft.commands.reply import POSTPONED, REFUSED
 from redraft.commands.semantics import FLOOR, NEWEST
 from redraft.commands.table.all_commands import COMMANDS
+from redraft.node.runtime.disk_room import DiskRoom
 from redraft.replica import tight_batches
+from redraft.replica.proposals import Proposals
+from redraft.replica.replica import Replica
 from redraft.replica.request_batch import (
     RequestBatch,
     decode_batches,
@@ -30,7 +33,7 @@ from tests.support.server.served_cluster import ServedCluster, call_lines
 MIB = 1 << 20
 LARGE = "x" * (MIB // 2)
 REMOVING = """blmpop blpop brpop bzmpop bzpopmax bzpopmin del delex delifeq flushall flushdb getdel hdel
-hgetdel json.arrpop json.arrtrim json.clear json.del json.forget lmpop lpop lrem ltrim move rpop spop srem
+hgetdel json.arrpop json.arrtrim json.clear json.del json.forget lmpop lpop ltrim move rpop spop srem
 unlink xack xackdel xdel xdelex xgroup|delconsumer xgroup|destroy xtrim zmpop zpopmax zpopmin zrem
 zremrangebylex zremrangebyrank zremrangebyscore"""
 """MOVE reaches a group only if it is invalid.  It is RENAMENX otherwise."""
@@ -161,6 +164,13 @@ def test_many_small_rewrites_are_cut_into_entries_unless_they_are_a_transaction(
     assert entries(site) - before >= 5
 
 
+@pytest.mark.parametrize("line", ["LREM b 1 middle", "LINSERT b BEFORE middle x"])
+def test_list_is_shifted_only_if_it_fits(site, line):
+    assert site.client().call("LSET", "b", 3, "middle") == "OK"
+    assert "MISCONF" in send(leave(site, 3 * MIB), line)
+    assert send(leave(site, 50 * MIB), line) in {"1", "7"}
+
+
 def test_element_that_does_not_fit_is_not_moved(site):
     assert site.client().call("RPUSH", "{f}long", LARGE * 7) == 1
     replies = call_lines(leave(site, 5 * MIB), "RPOPLPUSH {f}long f|SET {f}short 1")
@@ -193,6 +203,30 @@ def test_refusal_extends_beyond_the_cut_of_its_pipeline(site):
     assert tight_batches.extended([REFUSED], part, batch) == [REFUSED, REFUSED, POSTPONED]
 
 
+def test_checkpoint_on_a_tight_disk_waits_until_a_long_reply_is_acknowledged(site, monkeypatch):
+    kept, begin = [], Replica.begin_checkpoint
+    monkeypatch.setattr(DiskRoom, "reply_bytes_max", MIB)
+    client = site.client()
+    site.run(1000)
+    monkeypatch.setattr(
+        Replica,
+        "begin_checkpoint",
+        lambda it, *more: kept.append(it.keeps_large_replies(MIB)) or begin(it, *more),
+    )
+    with monkeypatch.context() as silent:
+        silent.setattr(Proposals, "owes_acknowledgement", property(lambda _: False, lambda *_: None))
+        assert len(client.call("LPOP", "b", 6)) == 6
+        for node in site.cluster.nodes.values():
+            for group, replica in node.replicas.items():
+                if replica.keeps_large_replies(MIB):
+                    node.snapshots.checkpoints.request(group)
+        site.run(100)
+        assert kept == []
+    assert client.call("SET", "f", 1) == "OK"
+    site.run(1000)
+    assert set(kept) == {False}
+
+
 def test_swapdb_must_fit_too(site):
     assert site.client().call("SET", "f", LARGE * 6) == "OK"
     assert "MISCONF" in send(leave(site, 5 * MIB), "SWAPDB 0 1")
@@ -215,7 +249,15 @@ def test_denied_write_stays_out_of_the_log(site, lines):
     assert logged_bytes(site) - before <= (200 if lines == "SET f LONG" else 0), "only an upload is discarded"
 
 
-@pytest.mark.parametrize("lines", ["EXPIRE b 99", "RENAME b {b}old", "MULTI; LPOP b; EXPIRE b 99; EXEC"])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "EXPIRE b 99",
+        "RENAME b {b}old",
+        "MULTI; LPOP b; EXPIRE b 99; EXEC",
+        "EVAL redis.call('EXPIRE',KEYS[1],99) 1 b",
+    ],
+)
 def test_only_deletions_may_overdraw_the_reserve(site, lines):
     client = leave(site, -1, is_overdrawn=True)
     assert "MISCONF" in send(client, lines)

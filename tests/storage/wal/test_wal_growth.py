@@ -111,6 +111,27 @@ def test_young_log_preallocates_the_room_that_it_promises_to_a_large_entry(capac
     log.close()
 
 
+def test_entry_larger_than_a_segment_waits_if_its_space_is_taken_before_the_write() -> None:
+    files, size = FaultyFileSystem(), 3 * GROWING.segment_bytes
+    log = WriteAheadLog.open(DIRECTORY, GROWING, files)
+    assert log.has_room(size)
+    files.capacity = size // 2
+    append(log, 1, size=size)
+    for now_ms in range(3):
+        log.step()
+        log.maintain(now_ms)
+        log.take_durable()
+    assert log.awaits_segment
+    files.capacity = 3 * size
+    log.maintain(3)
+    assert not log.awaits_segment
+    log.step()
+    log.close()
+    log = opened(files, GROWING)
+    assert contents(log.group(1)) == [entry(1, size=size)]
+    log.close()
+
+
 def test_large_entry_that_was_accepted_without_a_spare_segment_waits_while_the_disk_is_full() -> None:
     """Extending the small segment that is created next would stop the node."""
     files = FaultyFileSystem()
