@@ -44,6 +44,8 @@ GARBAGE_MS: Final = 50.0
 """The pause between steps of deleting dropped data, which leaves the disk free for log syncs."""
 REPLY_WAIT_MS: Final = 5000.0
 """How long a checkpoint is put off for replies that a node, which may have died, has to acknowledge."""
+UNSTALLED_BYTES: Final = 4 << 20
+"""By how much a full memtable may grow meanwhile, since the acknowledgement is an entry too."""
 LOG_FACTOR_MAX: Final = 4
 """The multiple of `snapshot_log_bytes` by which a log may grow to fill a large memtable.
 
@@ -132,8 +134,8 @@ class Checkpoints:
 
     def begin_due(self) -> None:
         """Start the checkpoints that were requested or are needed to free memory, if the worker is free."""
+        self._due.update(self._put_off_ms)
         if self.may_begin():
-            self._due.update(self._put_off_ms)
             for group in self.memtables.due():
                 self._begin_if_possible(group)
         while self._due and self.may_begin():
@@ -151,7 +153,8 @@ class Checkpoints:
             return
         # A checkpoint stores the replies that the sessions keep, and can't drop them if it finds no space.
         if now_ms < until_ms and replica.keeps_large_replies(self.room.reply_bytes_max):
-            self._put_off_ms[group], replica.disk.is_checkpoint_put_off = until_ms, True
+            self._put_off_ms[group], engine = until_ms, replica.disk
+            engine.unstalled_bytes = engine.unstalled_bytes or engine.dirty_bytes + UNSTALLED_BYTES
             self._work.stepped(replica)  # Applying may have been stalled.
         else:
             self.begin(replica)

@@ -76,7 +76,7 @@ class Engines:
     ) -> None:
         """Take the sizes of each last and next snapshot, and each store's usage and unstored bytes."""
         self.live_bytes = self.snapshot_bytes = self._reusable_bytes = self._gap_bytes = 0
-        self.has_stores = self.are_compacting = self.keep_space = False
+        self.has_stores = self.are_compacting = False
         growth = working = kept = 0
         compactions = [0] * COMPACTIONS_MAX
         for old, new in snapshots:
@@ -90,7 +90,6 @@ class Engines:
             else:
                 compactions.append(usage.working_bytes)
             self.has_stores = True
-            self.keep_space |= usage.keeps_working_bytes
             self.live_bytes += usage.live_bytes
             self._reusable_bytes += usage.reusable_bytes
             self._gap_bytes += usage.gap_bytes

@@ -108,7 +108,7 @@ class DiskRoom:
         self._account: Account | None = None
         self._weights: dict[int, tuple[int, int]] = {}
         """Maps each group to the index of its snapshot and to the `weight` of the keys in it."""
-        self._lent, self._is_resizing = Lent.NOTHING, False
+        self._lent, self._is_resizing, self._is_stuck = Lent.NOTHING, False, False
         self._due_ms = self._log_had_space_ms = 0.0
 
     @property
@@ -118,12 +118,12 @@ class DiskRoom:
 
     @property
     def may_rewrite(self) -> bool:
-        """Whether the reserve can spare the space for EXPIRE.  LMDB would not give it back."""
-        if not self.is_overdrawn:
-            return True
-        if (account := self._account) is None or account.measures.engines.keep_space:
-            return False
-        return 2 * account.space >= account.reserve
+        """Whether the reserve can spare the space for EXPIRE.  A compaction gives that back by itself."""
+        account = self._account
+        compacts = (
+            account and account.measures.engines.compaction_bytes and 2 * account.space > account.reserve
+        )
+        return not self._is_stuck and (not self.is_overdrawn or bool(compacts))
 
     @property
     def lendable(self) -> int:
@@ -277,7 +277,8 @@ class DiskRoom:
         context, engines, segment = self._context, measures.engines, measures.segment
         log_space = self._log_space()
         # More data would take the space that a failed snapshot or the log is waiting for.
-        is_waiting = log_space is LogSpace.BLOCKED or (self.snapshot_failures and self._has_long_logs())
+        has_failed = self.snapshot_failures and not account.has_plenty and self._has_long_logs()
+        is_waiting = has_failed or log_space is LogSpace.BLOCKED
         self._set_room(min(account.room, 0) if is_waiting else account.room, segment // MARGIN_SHARE)
         self.is_overdrawn = account.room < -segment
         context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
@@ -285,12 +286,14 @@ class DiskRoom:
         self._log_bytes_max, self.memtable_bytes_max = account.log_bytes_max, account.memtable_bytes_max
         self._due_ms = context.now_ms() + PLENTY_MS * account.has_plenty
         # A single failure doesn't show that the engine is stuck, because the next attempt gets more.
-        is_stuck = self.snapshot_failures > 1 or context.checkpoints_fail or measures.log_surplus < 0
+        self._is_stuck = (
+            self.snapshot_failures > 1 or context.checkpoints_fail or log_space is LogSpace.BLOCKED
+        )
         file_bytes, shielded_bytes = plan(
             account,
             max(self._lent, Lent.ENGINE) if engines.are_compacting and self.is_short else self._lent,
             log_space,
-            needs_deletions=(is_stuck or log_space is LogSpace.BLOCKED) and self.is_denying(),
+            needs_deletions=(self._is_stuck or measures.log_surplus < 0) and self.is_denying(),
         )
         # A log that finds other free space is on a volume of its own.
         shares_volume = shielded_bytes and abs((self._log.free_bytes() or 0) - measures.free) < segment

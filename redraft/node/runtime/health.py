@@ -37,6 +37,9 @@ from redraft.replica.request_batch import uses_reserve
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.topology.state import TOPOLOGY_GROUP
 
+REJECTED_MS: Final = 10_000.0
+"""How long an entry that didn't fit counts as waiting for space, unless it is offered again."""
+
 log = logging.getLogger("redraft.node")
 
 _TERM_BEGINNINGS: Final = frozenset((EntryKind.NOOP, EntryKind.TIMELINE))
@@ -74,7 +77,8 @@ def has_backlog(replica: Replica) -> bool:
 
 class Health:
     __slots__ = (
-        "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_replicas",
+        "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_rejected_ms",
+        "_replicas",
         "_shortfalls", "_spared_bytes", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
         "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "lost_file", "over_memory",
         "request_memory", "room", "search_peers", "spare_memory", "stall_cause", "stall_level", "stalls",
@@ -117,7 +121,7 @@ class Health:
         self._behind: list[Replica] = []
         """The replicas that had a backlog at the last measurement."""
         self._log = node_log
-        self._rejected_bytes = 0
+        self._rejected_bytes, self._rejected_ms = 0, 0.0
         """The size of the last batch that didn't fit into the log, or 0 once there is room for it."""
         self.over_memory = False
         """Whether the keys exceed `maxmemory` and eviction can't free enough of them."""
@@ -187,7 +191,7 @@ class Health:
             return False
         if self.has_room(len(batch)):
             return True
-        self._rejected_bytes = len(batch)
+        self._rejected_bytes, self._rejected_ms = len(batch), self._context.now_ms()
         return uses_reserve(batch) and self._log.has_reserved_room(len(batch))
 
     def has_room_for_entries(self, entries: Sequence[Entry]) -> bool:
@@ -202,7 +206,7 @@ class Health:
                 size += len(entry.data) + RECORD_HEADER_BYTES
         if not size or self._log.has_reserved_room(size):
             return True
-        self._rejected_bytes = size
+        self._rejected_bytes, self._rejected_ms = size, self._context.now_ms()
         return False
 
     def measure(self) -> None:
@@ -214,7 +218,7 @@ class Health:
             if not each.applier.guard.set_aside
         ]
         is_full = self.is_full
-        if not is_full:
+        if not is_full or self._context.now_ms() > self._rejected_ms + REJECTED_MS:
             self._rejected_bytes = 0
         if self._disk_full != is_full:
             self._disk_full = is_full

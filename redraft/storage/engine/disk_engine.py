@@ -145,8 +145,8 @@ class DiskEngine(LayeredStore, Engine):
             weakref.proxy(self), self.memtable_bytes_max // 2
         )
         self.shrinkage = Shrinkage()
-        self.is_checkpoint_put_off = False
-        """Whether a due checkpoint waits for an entry, so that a full memtable must not stall applying."""
+        self.unstalled_bytes = 0
+        """While a due checkpoint waits for an entry, the size below which the memtable stalls nothing."""
         self._batch: CheckpointBatch | None = None
         """The checkpoint in progress, or None."""
         self._read_view: DiskReadView | None = None
@@ -527,7 +527,7 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def write_stalled(self) -> bool:
-        return self.dirty_bytes > self.stall_bytes and not self.is_checkpoint_put_off
+        return self.stall_bytes < self.dirty_bytes >= self.unstalled_bytes
 
     @property
     def checkpointing(self) -> bool:
@@ -536,7 +536,7 @@ class DiskEngine(LayeredStore, Engine):
     def begin_checkpoint(self, checkpoint: bytes) -> None:
         """Freeze the memtable for a checkpoint, which will also store the metadata `checkpoint`."""
         assert self._batch is None
-        state, self.is_checkpoint_put_off = self.state, False
+        state, self.unstalled_bytes = self.state, 0
         state.kinds = self._stored_kinds()
         state.slot_sizes = self.sizes.nonzero()
         state.expiry_bounds = self.expiry_queue.bounds

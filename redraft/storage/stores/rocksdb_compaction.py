@@ -50,6 +50,8 @@ LEVEL_0_FILES: Final = 8
 
 It is halved in a store that is mostly blobs, for faster reads.
 """
+TIGHT_LEVEL_0_FILES: Final = 2
+"""The same number on a nearly full disk, where overwritten values would take the compaction's own space."""
 LEVEL_BASE_BYTES: Final = 256 << 20
 """The initial size of the level below level 0, until enough batches have been written to tune it."""
 BATCH_BYTES_MIN: Final = 1 << 20
@@ -314,11 +316,15 @@ class Compactions:
         self._batches.append(batch_bytes)
         self._upper_bytes = self._measure_upper_levels()
         space = self.space
-        if len(self._batches) >= RECENT_BATCHES // 4:
-            files, base_bytes = space.levels_for(self._batch_bytes)
-            if files != self._levels[0] or not 2 / 3 < base_bytes / self._levels[1] < 3 / 2:
-                self._levels = files, base_bytes
-                self._set(level0_file_num_compaction_trigger=files, max_bytes_for_level_base=base_bytes)
+        is_known = len(self._batches) >= RECENT_BATCHES // 4
+        files, base_bytes = (
+            space.levels_for(self._batch_bytes) if is_known else (LEVEL_0_FILES, self._levels[1])
+        )
+        if _free_bytes(self._path) < self._upper_bytes:
+            files = TIGHT_LEVEL_0_FILES
+        if files != self._levels[0] or not 2 / 3 < base_bytes / self._levels[1] < 3 / 2:
+            self._levels = files, base_bytes
+            self._set(level0_file_num_compaction_trigger=files, max_bytes_for_level_base=base_bytes)
         has_turned_over = self._deleted_rows > self._number("estimate-num-keys")
         if has_turned_over and space.tables >= TURNOVER_BYTES_MIN and self._paused_writes is None:
             self._request(())

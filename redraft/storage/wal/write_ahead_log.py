@@ -263,7 +263,9 @@ class WriteAheadLog:
     def _extend_newest(self, size: int) -> bool:
         """Allocate `size` bytes for the newest segment now, since free space may be gone by the write."""
         try:
-            if self._files.size(self._fd) < size:
+            if (missing := size - self._files.size(self._fd)) > 0:
+                if self._files.free_bytes(self._directory) < missing:  # A failure may keep what it has got.
+                    return False
                 self._files.reserve(self._fd, size)
         except OSError as error:  # If the disk is failing, the writer will report it.
             return error.errno not in NO_SPACE
@@ -395,7 +397,8 @@ class WriteAheadLog:
         """Flush, wait until everything is durable, and return the sequence number."""
         sequence = self.flush()
         while self.take_durable() < sequence:
-            if self._waiting and self._allocator.full:
+            # A batch that begins the newest segment waits for more space in that one.
+            if self._waiting and (self._allocator.full or self._waiting[0][0] == self._newest.start):
                 raise StorageFailedError(
                     f"the disk of {self._directory} is full, and the log's reserve is used up: free some "
                     "space"

@@ -15,7 +15,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from redraft.accel.words import slots_of_keys
 from redraft.base.apply_format import TRANSACTION_REPLIES_BYTES_MAX
-from redraft.base.denial import Denial
+from redraft.base.denial import NO_DISK_ROOM, Denial
 from redraft.base.resp import error
 from redraft.commands.errors import KEYS_KEPT_LOCKED, KEYS_TOO_LARGE, denied
 from redraft.node.node_api import NodeApi
@@ -137,6 +137,8 @@ class Host(ABC, Generic[JobT]):
     ) -> Outcome:
         if self._denial and any(_is_denied(self._denial, each) for each in commands):
             return Failed(error(denied(self._denial)))
+        if self._denial == NO_DISK_ROOM and any(map(_rewrites, commands)) and not self._workspace.may_rewrite:
+            return Failed(error(denied(self._denial)))
         if watched and self._workspace.has_changed(watched):
             return WatchedKeyChanged()
         replies, task = [], current_task()
@@ -248,3 +250,7 @@ def _is_denied(denial: Denial, command: object) -> bool:
     return isinstance(command, ClientCommand) and command.row.resolve(command.words).is_denied(
         denial, command.words
     )
+
+
+def _rewrites(command: object) -> bool:
+    return isinstance(command, ClientCommand) and command.row.resolve(command.words).rewrites

@@ -227,6 +227,14 @@ def test_checkpoint_on_a_tight_disk_waits_until_a_long_reply_is_acknowledged(sit
     assert set(kept) == {False}
 
 
+def test_small_rename_between_groups_stays_out_of_the_log_once_the_reserve_runs_low(site):
+    assert site.client().call("SET", "f", "x" * 50_000) == "OK"
+    client, before = leave(site, -1, is_overdrawn=True), logged_bytes(site)
+    assert "MISCONF" in send(client, "RENAME f c")
+    assert logged_bytes(site) - before < 1000
+    assert send(leave(site, -1), "RENAME f c") == "OK"
+
+
 def test_swapdb_must_fit_too(site):
     assert site.client().call("SET", "f", LARGE * 6) == "OK"
     assert "MISCONF" in send(leave(site, 5 * MIB), "SWAPDB 0 1")

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from redraft.base.errors import StorageFailedError
 from redraft.raft.entry import HardState
 from redraft.simulation.checkers.group_log_model import contents
 from redraft.storage.wal import WalOptions, WriteAheadLog
@@ -122,6 +123,8 @@ def test_entry_larger_than_a_segment_waits_if_its_space_is_taken_before_the_writ
         log.maintain(now_ms)
         log.take_durable()
     assert log.awaits_segment
+    with pytest.raises(StorageFailedError, match="is full"):
+        log.sync()
     files.capacity = 3 * size
     log.maintain(3)
     assert not log.awaits_segment
