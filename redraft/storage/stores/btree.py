@@ -48,6 +48,7 @@ from redraft.storage.stores.disk_store import (
     new_directory,
     note_damage,
     os_error_of,
+    overwrite_files_in_place,
     read_failure,
     take_pages,
 )
@@ -130,6 +131,9 @@ class BTreeStore:
         """Whether the last write failed because the memory map was too small."""
         self._has_aged = False
         """Whether `_age_free_pages` has committed since the last `recover`."""
+        # With copy-on-write, free pages would be no room, and the mapped lock file would cause a SIGBUS.
+        if overwrite_files_in_place(path):
+            (path / LOCK).unlink(missing_ok=True)
         if (path / UNSYNCED).exists() or not (path / DATA).exists():
             self._create()
         self.discard_copy()

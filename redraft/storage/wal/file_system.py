@@ -245,11 +245,18 @@ def _fill(fd: int, start: int, end: int) -> None:
     os.fsync(fd)
 
 
-def overwrite_in_place(fd: int) -> None:
-    """Switch copy-on-write off for an empty file, like `chattr +C`.
+def overwrite_in_place(fd: int) -> bool:
+    """Switch copy-on-write off for an empty file or a directory's new files, like `chattr +C`.
 
-    Otherwise btrfs needs new space for each write, however much was allocated for the file.
+    Otherwise btrfs needs new space for each write, however much was allocated for the file.  Returns whether
+    this has changed anything.
     """
-    with suppress(OSError):  # Other file systems have no such flag.
-        (flags,) = struct.unpack("I", fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(4)))
-        fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("I", flags | FS_NOCOW_FL))
+
+    def flags() -> int:
+        return int(struct.unpack("I", fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(4)))[0])
+
+    try:
+        fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("I", (before := flags()) | FS_NOCOW_FL))
+        return flags() != before
+    except OSError:  # Other file systems have no such flag.
+        return False

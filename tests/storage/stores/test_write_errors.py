@@ -156,3 +156,12 @@ def test_rocksdb_drops_deleted_keys_after_a_compaction_has_found_no_space(tmp_pa
         store.reclaim(anew=True)
         wait_until(reclaim, timeout_s=20, what="the compaction", expected=(OSError,))
         assert store.usage(0).live_bytes < 1 << 20
+
+
+@pytest.mark.parametrize("was_copying", [False, True])
+def test_btree_replaces_a_lock_file_that_is_copied_on_write(tmp_path, monkeypatch, was_copying):
+    """A store into its mapping would need a new block, and get SIGBUS on a full btrfs."""
+    btree.BTreeStore(tmp_path).close()
+    monkeypatch.setattr(btree, "overwrite_files_in_place", lambda _path: was_copying)
+    with (tmp_path / btree.LOCK).open("rb") as old, closing(btree.BTreeStore(tmp_path)):
+        assert os.fstat(old.fileno()).st_nlink == (not was_copying)
