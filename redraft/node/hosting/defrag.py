@@ -125,7 +125,7 @@ class Defrag:
         ):
             self._wait_for_worker()
         if store.copy_bytes <= checkpoints.room.lendable:
-            checkpoints.room.lend(Lent.ALL, store.copy_bytes)
+            checkpoints.room.lend(Lent.COPY, store.copy_bytes)
         if not checkpoints.is_current(replica, engine):
             return False
         try:

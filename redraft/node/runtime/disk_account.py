@@ -58,6 +58,8 @@ class Lent(IntEnum):
     ENGINE = auto()
     ALL = auto()
     """All but most of the part for a start, because a write has failed although it had the engine's part."""
+    COPY = auto()
+    """Everything, for the copy of a store that will replace a larger file."""
 
 
 class LogSpace(IntEnum):
@@ -163,11 +165,6 @@ class Account(NamedTuple):
         return self.space - self.reserve + self.measures.engines.credit(self.reserve)
 
     @property
-    def never_lent(self) -> int:
-        """The part for a start, less the credit, which long values may have taken from the disk instead."""
-        return max(self.for_start - self.measures.engines.credit(self.reserve), 0)
-
-    @property
     def log_bytes_max(self) -> int:
         return max((self.room + self.measures.log_files) // LOG_SHARE, self.measures.segment // 4)
 
@@ -198,8 +195,11 @@ def plan(account: Account, lent: Lent, log: LogSpace, *, needs_deletions: bool) 
     """
     measures, segment = account.measures, account.measures.segment
     lent_bytes, spared = account.part(lent), 0 if needs_deletions else account.for_engine
-    frees_segment = log > LogSpace.ENOUGH or lent is Lent.ALL
-    for_start = account.never_lent
+    frees_segment = log > LogSpace.ENOUGH or lent >= Lent.ALL
+    # Long values don't fit scattered free pages.  What they take instead must not be missed by deletions,
+    # but enough stays for the copy of an emptied store.
+    credit = measures.engines.credit(account.reserve)
+    for_start = max(account.for_start - credit, account.for_start // METADATA_SHARE)
     kept = for_start + account.for_log * (not frees_segment) + max(spared - lent_bytes, 0)
     # A user's quota makes writes fail although there seems to be space.
     may_have_quota = measures.free > account.reserve and (lent > Lent.NOTHING or frees_segment)
@@ -207,15 +207,15 @@ def plan(account: Account, lent: Lent, log: LogSpace, *, needs_deletions: bool) 
     # A segment takes a little more than its size, and the file isn't resized for a small difference.
     for_segment = (segment + segment // MARGIN_SHARE) * frees_segment
     # Room that consists of free pages is no help to the small files that the node writes.
-    for_files = min(measures.engines.credit(account.reserve), segment // METADATA_SHARE)
+    for_files = min(credit, segment // METADATA_SHARE)
     wanted = 0 if log is LogSpace.BLOCKED else usable - lent_bytes - for_segment - for_files
     size = min(max(wanted, min(measures.held, kept)), account.reserve)
-    if lent is Lent.ALL:  # The log may have taken all the rest, and even an empty snapshot needs a block.
-        size = min(size, for_start - for_start // MARGIN_SHARE)
+    if lent >= Lent.ALL:  # The log may have taken all the rest, and even an empty snapshot needs a block.
+        size = min(size, for_start - for_start // MARGIN_SHARE) if lent is Lent.ALL else 0
     slack = account.reserve // SLACK_SHARE if account.has_plenty else segment // MARGIN_SHARE // 4
     # How much of its part a store has used is unknown, so a log that lacks its own may take it.
     shields = lent > Lent.NOTHING and (not measures.engines.has_stores or measures.log_surplus > 0)
     return Plan(
         min(size, measures.held + GROWTH_BYTES_MAX) if abs(size - measures.held) > slack else None,
-        min(spared, lent_bytes) + segment * (lent is Lent.ALL) if shields else 0,
+        min(spared, lent_bytes) + segment * (lent >= Lent.ALL) if shields else 0,
     )

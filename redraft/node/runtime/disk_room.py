@@ -127,13 +127,13 @@ class DiskRoom:
 
     @property
     def lendable(self) -> int:
-        """The free space once the engine has borrowed all that it may."""
-        return self._account.space - self._account.never_lent if self._account else 0
+        """The free space with the whole reserve."""
+        return self._account.space if self._account else 0
 
     @property
     def reply_bytes_max(self) -> int:
         """The size of the unacknowledged replies that a snapshot or a checkpoint can afford to store."""
-        return max(self.lendable // 2, MEMTABLES_BYTES_MIN // 2) if self._account else UNLIMITED
+        return max(self.lendable // 4, MEMTABLES_BYTES_MIN // 2) if self._account else UNLIMITED
 
     # ---- the size of a replica ----
 

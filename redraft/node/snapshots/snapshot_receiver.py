@@ -233,6 +233,8 @@ class SnapshotReceiver:
         others = (each for each in self.incoming.values() if each.is_admitted and each is not incoming)
         coming = sum(max(0, each.offer.size - each.offset) for each in others)
         wanted = (size if offer.store else LOADED_FACTOR * size) + coming + reserve
+        if wanted < COPY_MARGIN_BYTES:  # A short node has no free space even for an emptied group.
+            self._room.lend(Lent.ENGINE, COPY_MARGIN_BYTES)
         if (free := storage.free_bytes()) is None or wanted <= free:
             return
         stale = storage.file_bytes(incoming.group)

@@ -63,6 +63,7 @@ from redraft.storage.stores.disk_store import (
 from redraft.storage.stores.file_allowance import OPEN_FILES, STORE_FILES_MIN
 from redraft.storage.stores.rocksdb_compaction import (
     COMPACTION_BYTES_MAX,
+    FAILURES_MAX,
     Compactions,
     set_compaction_options,
 )
@@ -488,19 +489,21 @@ class RocksDBStore:
         return verify_files(path, check, self._path if is_own else None)
 
     def recover(self, room_bytes: int = 0, *, frees_pool: bool = False) -> None:  # noqa: ARG002
-        """Reopen the store if it has failed to reclaim space.
+        """Reopen the store if it keeps refusing batches, or failing to reclaim space.
 
         Once a compaction has found no space, an open store refuses any whose input would not fit again,
-        however little it would write.
+        however little it would write.  It may also refuse batches until far more space is free.
         """
         compactions = self._compactions
-        if not compactions.is_stuck or lacks_space(self._path, REOPENING_BYTES) or not compactions.retire():
+        is_stuck = compactions.is_stuck or self._refusals >= FAILURES_MAX
+        if not is_stuck or lacks_space(self._path, REOPENING_BYTES) or not compactions.retire():
             return
         self.close()
         try:
             self._open()
         except OSError as error:
             raise StorageFailedError(f"{self._path} can't be reopened: {error}; this node stops") from error
+        self._refusals = 0
         self.reclaim(anew=True)
 
     def bulk_load(self, batch: Iterable[Write]) -> None:

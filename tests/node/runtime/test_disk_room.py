@@ -631,3 +631,13 @@ def test_free_pages_leave_some_free_space_for_small_files() -> None:
     account = Account.of(measures)
     assert account.room > 0
     assert plan(account, Lent.NOTHING, LogSpace.ENOUGH, needs_deletions=False).file_bytes < measures.held
+
+
+def test_last_part_of_the_reserve_is_lent_only_for_a_copy() -> None:
+    segment, usage = 4 << 20, Usage(1 << 20, 0, 50 << 20)
+    measures = Measures(12 << 20, 0, 2 * segment, segment, segment, 2, Engines([], [(usage, 0)], segment), 0)
+    sizes = [
+        plan(Account.of(measures), lent, LogSpace.BLOCKED, needs_deletions=True).file_bytes
+        for lent in (Lent.ALL, Lent.COPY)
+    ]
+    assert sizes == [pytest.approx(2 << 20, rel=0.2), 0]

@@ -90,6 +90,17 @@ def test_rocksdb_that_needs_a_restart_waits_for_space(run):
     assert outcomes.splitlines() == ["EDQUOT", "EDQUOT stopped"]
 
 
+def test_rocksdb_that_refuses_batches_is_reopened(run):
+    outcomes = run(
+        "fail_a_compaction(errno.EDQUOT)",
+        "for _ in range(3):",
+        "    store.recover()",
+        "    print(write().split()[0])",
+        is_patched=False,
+    )
+    assert outcomes.split() == ["EDQUOT", "EDQUOT", "written"]
+
+
 def test_rocksdb_works_without_hard_links(run):
     copy = "store.copy_to(path / 'copy'); store.close(); store = rocksdb.RocksDBStore(path / 'copy')"
     assert run("fail(b'', 0, errno.EPERM)", "write()", copy, "print(store.get(b'k'))") == "b'v'\n"
