@@ -26,11 +26,12 @@ from pathlib import Path
 from typing import Final
 
 from redraft.base.cgroups import read_or_empty
+from redraft.base.copy_on_write import overwrite_in_place
 from redraft.base.system_memory import reachable_data_bytes
 from redraft.node.startup.data_directory import BOOT_ID, DataDirectory, explaining_errors
 from redraft.node.startup.directory_layout import CRASH_MARKER
 from redraft.replica.crash_marker import DIED, KILLS_BEFORE_LIMITS, MARKER_BYTES, CrashMarker, Incident
-from redraft.storage.wal.file_system import overwrite_in_place, write_all
+from redraft.storage.wal.file_system import write_all
 
 ENTRY_CPU_S_MAX: Final = 90.0
 """The CPU time after which a suspect log entry is treated as an endless loop.

@@ -32,6 +32,7 @@ from zlib import crc32
 
 import lmdb
 
+from redraft.base.copy_on_write import overwrite_files_in_place
 from redraft.base.errors import StorageFailedError
 from redraft.base.files import NO_SPACE, fsync_path
 from redraft.base.read_gate import ReadGate
@@ -48,7 +49,6 @@ from redraft.storage.stores.disk_store import (
     new_directory,
     note_damage,
     os_error_of,
-    overwrite_files_in_place,
     read_failure,
     take_pages,
 )

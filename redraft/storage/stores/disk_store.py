@@ -24,7 +24,6 @@ from typing import Final, NamedTuple, Protocol
 from redraft.base.apply_format import Local
 from redraft.base.errors import CorruptionError, StorageFailedError
 from redraft.base.files import NO_SPACE, fsync_path
-from redraft.storage.wal.file_system import overwrite_in_place
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes it."""
@@ -157,15 +156,6 @@ def allocate_file(path: Path, bytes_min: int) -> None:
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         os.posix_fallocate(fd, 0, max(bytes_min, os.fstat(fd).st_size))
-    finally:
-        os.close(fd)
-
-
-def overwrite_files_in_place(directory: Path) -> bool:
-    """Switch copy-on-write off for a directory's new files, and return whether it was on."""
-    fd = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        return overwrite_in_place(fd)
     finally:
         os.close(fd)
 

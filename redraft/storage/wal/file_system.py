@@ -7,15 +7,14 @@ All methods raise OSError like the system calls.  A file is durable after `sync`
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
-import struct
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 from redraft.accel.writer import FileWriter
+from redraft.base.copy_on_write import overwrite_in_place
 from redraft.base.histogram import Histogram
 
 EXHAUSTED: Final = frozenset(
@@ -23,10 +22,6 @@ EXHAUSTED: Final = frozenset(
 )
 """The errors of calls that ran out of a resource and changed nothing, so that a retry may succeed."""
 
-# These come from <linux/fs.h>.  The request codes encode the size of a long, although the flags are an int.
-FS_IOC_GETFLAGS: Final = 0x8000_6601 | struct.calcsize("l") << 16
-FS_IOC_SETFLAGS: Final = 0x4000_6602 | struct.calcsize("l") << 16
-FS_NOCOW_FL: Final = 0x0080_0000
 FILL_BYTES: Final = 1 << 20
 
 
@@ -243,20 +238,3 @@ def _fill(fd: int, start: int, end: int) -> None:
         os.ftruncate(fd, at)
         raise
     os.fsync(fd)
-
-
-def overwrite_in_place(fd: int) -> bool:
-    """Switch copy-on-write off for an empty file or a directory's new files, like `chattr +C`.
-
-    Otherwise btrfs needs new space for each write, however much was allocated for the file.  Returns whether
-    this has changed anything.
-    """
-
-    def flags() -> int:
-        return int(struct.unpack("I", fcntl.ioctl(fd, FS_IOC_GETFLAGS, bytes(4)))[0])
-
-    try:
-        fcntl.ioctl(fd, FS_IOC_SETFLAGS, struct.pack("I", (before := flags()) | FS_NOCOW_FL))
-        return flags() != before
-    except OSError:  # Other file systems have no such flag.
-        return False

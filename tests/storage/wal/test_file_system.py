@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.storage.wal.file_system import FS_IOC_SETFLAGS, FS_NOCOW_FL, OsFileSystem
+from redraft.base.copy_on_write import FS_IOC_SETFLAGS, FS_NOCOW_FL
+from redraft.storage.wal.file_system import OsFileSystem
 from redraft.storage.wal.segment_index import Segment, SegmentIndex
 
 OTHER_FLAG = 0x80
