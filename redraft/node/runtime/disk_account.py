@@ -57,7 +57,7 @@ class Lent(IntEnum):
     """The engine's part without the share of the compactions."""
     ENGINE = auto()
     ALL = auto()
-    """All but most of the part for a start, because a write has failed although it had the engine's part."""
+    """Also the log's part and a little of that for a start, because the engine's part was not enough."""
     COPY = auto()
     """Everything, for the copy of a store that will replace a larger file."""
 

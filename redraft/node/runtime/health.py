@@ -78,11 +78,10 @@ def has_backlog(replica: Replica) -> bool:
 class Health:
     __slots__ = (
         "_behind", "_committed", "_context", "_disk_full", "_log", "_rejected_bytes", "_rejected_ms",
-        "_replicas",
-        "_shortfalls", "_spared_bytes", "_stored_bytes", "_used_bytes", "awaits_expiry", "full_prefixes",
-        "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging", "lost_file", "over_memory",
-        "request_memory", "room", "search_peers", "spare_memory", "stall_cause", "stall_level", "stalls",
-        "write_memory",
+        "_replicas", "_shortfalls", "_spared_bytes", "_stored_bytes", "_used_bytes", "awaits_expiry",
+        "full_prefixes", "has_dropped_index", "indexes_full", "is_in_wrong_cluster", "is_lagging",
+        "lost_file", "over_memory", "request_memory", "room", "search_peers", "spare_memory", "stall_cause",
+        "stall_level", "stalls", "write_memory",
     )  # fmt: skip
     awaits_expiry: Callable[[int], bool]
     """Returns whether expired keys may account for an excess over `maxmemory`.  `Eviction` sets it."""

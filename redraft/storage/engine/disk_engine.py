@@ -527,7 +527,7 @@ class DiskEngine(LayeredStore, Engine):
 
     @property
     def write_stalled(self) -> bool:
-        return self.stall_bytes < self.dirty_bytes >= self.unstalled_bytes
+        return self.dirty_bytes > self.stall_bytes and self.dirty_bytes >= self.unstalled_bytes
 
     @property
     def checkpointing(self) -> bool:

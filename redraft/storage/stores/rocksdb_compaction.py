@@ -101,7 +101,7 @@ HURRY_S: Final = 10
 STALL_FILES: Final = 64
 """The number of level 0 files at which RocksDB slows down a bulk load, which holds the GIL as it waits."""
 FAILURES_MAX: Final = 2
-"""A store is reopened after this many attempts in a row to reclaim space have failed."""
+"""A store is reopened after this many attempts in a row to reclaim space or to add a batch have failed."""
 _UNLIMITED: Final = 1 << 62
 _EVERYTHING: Final = (b"", b"\xff" * 16)
 
@@ -167,28 +167,9 @@ class Compactions:
     """Compacts one store.  The thread that writes to the store calls the methods."""
 
     __slots__ = (
-        "_batches",
-        "_closed",
-        "_db",
-        "_deleted",
-        "_deleted_rows",
-        "_failed",
-        "_failure",
-        "_failures",
-        "_is_queued",
-        "_is_retired",
-        "_levels",
-        "_path",
-        "_paused_writes",
-        "_pauses",
-        "_reclaimed",
-        "_requested",
-        "_running",
-        "_state",
-        "_steps",
-        "_upper_bytes",
-        "_wanted",
-        "changing",
+        "_batches", "_closed", "_db", "_deleted", "_deleted_rows", "_failed", "_failure", "_failures",
+        "_is_queued", "_is_retired", "_levels", "_path", "_paused_writes", "_pauses", "_reclaimed",
+        "_requested", "_running", "_state", "_steps", "_upper_bytes", "_wanted", "changing",
     )  # fmt: skip
 
     def __init__(self, db: Any, path: Path, *, is_paused: bool = False) -> None:
