@@ -272,16 +272,19 @@ class Proposals:
             return
         denied: list[Request] = []
         suffices = any if even_if_mixed else all
+        # The room doesn't show yet what the earlier writes will take.
+        left = room - growth.SPACE_PER_BYTE * sum(len(batch.data) for batch in self.inflight.values())
 
         def exceeds(requests: bytes) -> bool:
-            is_small = growth.SPACE_PER_BYTE * len(requests) <= room and b"UPLOAD" not in requests[:32]
-            return not is_small and suffices(size > room for size in growth.of_requests(requests))
+            is_small = growth.SPACE_PER_BYTE * len(requests) <= left and b"UPLOAD" not in requests[:32]
+            return not is_small and suffices(size > max(left, 0) for size in growth.of_requests(requests))
 
         for request in self.take_pending():
             is_denied = list(map(exceeds, request.data_by_connection()))
             kept, apart = request.split_by(is_denied, True) if any(is_denied) else ([request], [])
             for each in kept:
                 self.submit(each)
+                left -= growth.SPACE_PER_BYTE * len(each.data)
             denied += apart
         kept_count = len(self.pending)
         for request in denied:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from redraft.base.resp import encode_request
 from redraft.commands.reply import REFUSED
 from redraft.replica.proposals import CLUSTERDOWN, MISCONF, TIMEOUT, Proposals
 from redraft.replica.request import TRYAGAIN, Request
@@ -44,6 +45,17 @@ def test_proposals_hand_each_connection_its_own_replies() -> None:
     batch = proposals.next_batch(0)
     proposals.complete(batch.sequence, [b"a", b"b", b"c"])
     assert (first.replies, second.replies) == ([b"a", b"b"], [b"c"])
+
+
+def test_writes_that_are_under_way_must_fit_the_room_together() -> None:
+    sent, *waiting = (RecordedRequest(encode_request([b"SET", b"k", bytes(1000)])) for _ in range(3))
+    proposals = proposals_with(sent)
+    proposals.next_batch(0)
+    for request in waiting:
+        proposals.submit(request)
+    proposals.deny_growth(5000, even_if_mixed=True)
+    assert list(proposals.pending) == waiting[:1]
+    assert waiting[1].replies[0].startswith(b"-MISCONF")
 
 
 @checks(request_rules.LATE_DUPLICATES_IGNORED)

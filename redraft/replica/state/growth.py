@@ -87,8 +87,7 @@ def _of_internal(words: list[bytes]) -> int:
     elif words[1] == b"UPLOAD":
         return SPACE_PER_BYTE * (int(words[4]) + len(words[5]))
     elif words[1] == write_sets.NAME and len(words[4]) > SMALL_BYTES:
-        values = (value for each in write_sets.writes_of(words) for value in (each.record, *each.values))
-        size = sum(map(len, filter(None, values)))
+        size = sum(each.stored_bytes() for each in write_sets.writes_of(words))
         return SPACE_PER_BYTE * size if size > SMALL_BYTES else 0
     elif words[1:3] == [group_transactions.NAME, b"PREPARE"]:
         inner = (b"".join(each.requests) for each in group_transactions.branches_of_step(_NO_VOTES, words))

@@ -54,6 +54,12 @@ class KeyWrite(msgspec.Struct, array_like=True, gc=False):
     is_new: bool = False
     """Whether `names` and `values` form a whole new collection, to which the group assigns an id."""
 
+    def stored_bytes(self) -> int:
+        """Return the size of all that is written rather than deleted.  A set's members are only names."""
+        members = zip(self.names, self.values, strict=True)
+        size = sum(len(name) + len(value) for name, value in members if value is not None)
+        return 0 if self.record is None else len(self.key) + len(self.record) + size
+
 
 _decode_keys: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 _decode_writes: Final = msgspec.msgpack.Decoder(list[KeyWrite]).decode

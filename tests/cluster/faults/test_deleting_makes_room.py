@@ -21,7 +21,7 @@ from redraft.commands.errors import INTERNAL_ERROR
 from tests.cluster.faults.drawn_writes import MIB, WRITES, Application, Words, size_of
 from tests.rules import checks, storage_rules
 from tests.support.campaign import first_seed, runs
-from tests.support.cluster.digests import check_digests
+from tests.support.cluster.digests import check_digests, groups
 from tests.support.cluster.harness import Cluster
 from tests.support.cluster.small_disk import BLOCKS, small_disk
 from tests.support.cluster.wait import DeadlineError, wait_until
@@ -36,6 +36,7 @@ SETTINGS = {
 """The log is scaled down with the disks."""
 PIPELINE_BYTES, PIPELINE_COMMANDS = 400_000, 500
 BURST_BYTES, BURST_COMMANDS = 6 * MIB, 2500
+RETRIES = 6
 OTHER_ROWS = 8
 """How many commands for other types than the application's are drawn each time."""
 RESUMED_BYTES = DISK_BYTES // 16
@@ -107,6 +108,23 @@ class Run:
             else:
                 self.send([["MULTI"], *piece, ["EXEC"]] if form == "transaction" else piece)
 
+    def retry_large_write(self, application: Application) -> None:
+        """Repeat a write that full disks refuse, as applications do.  It must not take the log's space."""
+        value, keys = application.value(0, 5 * MIB), ("b", "c")
+        for write in (["SET", keys[0], value], ["MSET", keys[0], value, keys[1], value]):
+            logged_bytes, before = 0, self._log_bytes()
+            for _ in range(RETRIES):
+                replies = self.send([write]) + self.send([["SET", "probe", 1]])
+                if not all(str(each).startswith("MISCONF") for each in replies):
+                    return  # A compaction has made room.
+                now = self._log_bytes()
+                logged_bytes, before = logged_bytes + max(now - before, 0), now
+            assert logged_bytes < RETRIES * MIB // 2, f"a refused {write[0]} fills the log"
+
+    def _log_bytes(self) -> int:
+        with self._cluster.client(0) as client:
+            return sum(row.get("log_bytes", 0) for row in groups(client).values())
+
     def send_drawn(self, application: Application, *, refills: bool) -> None:
         """Send most commands that apply to the application's keys, and a few others."""
         own = [row for row in WRITES if row.group in ("generic", "server", application.type)]
@@ -129,6 +147,7 @@ class Run:
         self.send_drawn(application, refills=False)
         assert self.fill(application, 4 * DISK_BYTES, FULL_S) < 4 * DISK_BYTES, "the disks never fill up"
         print("The disks are full.")
+        self.retry_large_write(application)
         self.send_drawn(application, refills=True)
 
     def delete(self, share: float) -> None:

@@ -101,6 +101,15 @@ def test_write_that_does_not_fit_is_refused_whole_until_there_is_room(site, line
     assert client.call("EXISTS", "f", "c")
 
 
+@pytest.mark.parametrize("add", [["SADD", "{b}s"], ["ZADD", "{b}s", "1"], ["HSET", "{b}s", "field"]])
+def test_members_that_a_script_moves_must_fit(site, add):
+    client, script = site.client(), "redis.call('RENAME',KEYS[1],KEYS[2])"
+    for number in range(6):
+        client.call(*(word.replace("field", str(number)) for word in add), f"{number}{LARGE}")
+    assert "MISCONF" in str(leave(site, 5 * MIB).call("EVAL", script, 2, "{b}s", "f"))
+    assert (client.call("EXISTS", "{b}s"), client.call("EXISTS", "f")) == (1, 0)
+
+
 def test_copies_add_up_before_the_disks_have_reported_them(site):
     client = leave(site, 14 * MIB)
     assert [str(client.call("COPY", "b", f"{{f}}{number}"))[:7] for number in range(3)] == [
