@@ -228,6 +228,11 @@ class NodeApi:
             self.is_over_memory or node.disk_denial() or next(iter(node.health.full_prefixes.values()), False)
         )
 
+    @property
+    def may_rewrite(self) -> bool:
+        """Whether the disks of all groups can spare the space for commands such as RENAME, even if full."""
+        return all(map(self.heartbeat.may_rewrite, self.groups))
+
     def group_denial(self, group: int) -> Denial:
         """Return why no data of a group may grow, or False.  It is False unless this node is a voter."""
         gateway = self._node.gateways.get(group)

@@ -267,8 +267,10 @@ LOADING = 64
 DISK_SHORT = 128
 """The heartbeat flag of a node whose disk has no room for more data, but still has its reserve."""
 ROOM_SHIFT = 8
-ROOM_BITS = 0x7FFF << ROOM_SHIFT
+ROOM_BITS = 0x3FFF << ROOM_SHIFT
 """These bits of the heartbeat flags give the room on the node's disk (`redraft.node.runtime.disk_room`)."""
+RESERVE_LOW = 1 << 22
+"""The heartbeat flag of a short node whose reserve can spare space only for deletions."""
 RESERVE_INCOMPLETE = 1 << 23
 """The heartbeat flag of a node whose disk has too little space for the whole reserve."""
 STALL_LEVEL_SHIFT = 24

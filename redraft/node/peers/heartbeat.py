@@ -37,6 +37,7 @@ from redraft.raft.messages import (
     LAGGING,
     LOADING,
     OVER_MEMORY,
+    RESERVE_LOW,
     ROOM_BITS,
     SICK,
     Busy,
@@ -318,6 +319,11 @@ class Heartbeat:
         return voters.quorum_value(lambda each: writing.get(each, 0)) or min(
             rooms.values(), default=UNLIMITED
         )
+
+    def may_rewrite(self, group: Group) -> bool:
+        """Return whether this node and a quorum of a group can spare some of their reserves for RENAME."""
+        sparing = {each for each in group.voters if not self.flags_of(each) & RESERVE_LOW}
+        return self._health.room.may_rewrite and Configuration(group.voters).is_quorum(sparing)
 
     def is_any_short(self) -> bool:
         """Return whether the disk of this node or of a peer has no room for more data."""

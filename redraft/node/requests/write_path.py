@@ -91,7 +91,7 @@ class WritePath:
             heartbeat = self._node.heartbeat
             deny_oom, now_ms = heartbeat.denial(replica.group), context.now_ms()
             if deny_oom == NO_DISK_ROOM:
-                self._room, self._room_due_ms = int(health.room.may_rewrite), 0.0
+                self._room, self._room_due_ms = int(heartbeat.may_rewrite(replica.group)), 0.0
             elif now_ms >= self._room_due_ms:
                 self._room, self._room_due_ms = self._room_to_record(replica), now_ms + ROOM_MS
             replica.propose(

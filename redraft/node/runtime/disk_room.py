@@ -36,7 +36,7 @@ from redraft.node.runtime.disk_account import (
 from redraft.node.runtime.node_log import NodeLog
 from redraft.node.runtime.reserve_file import ReserveFile
 from redraft.node.runtime.scheduler import Event, wait_until
-from redraft.raft.messages import DISK_SHORT, RESERVE_INCOMPLETE, ROOM_BITS, ROOM_SHIFT
+from redraft.raft.messages import DISK_SHORT, RESERVE_INCOMPLETE, RESERVE_LOW, ROOM_BITS, ROOM_SHIFT
 from redraft.replica.replica import Replica
 from redraft.storage.keyspace.budget import UNLIMITED
 from redraft.storage.snapshot.store import SnapshotStore
@@ -276,19 +276,19 @@ class DiskRoom:
         account = self._account = Account.of(measures)
         context, engines, segment = self._context, measures.engines, measures.segment
         log_space = self._log_space()
-        # More data would take the space that a failed snapshot or the log is waiting for.
-        has_failed = self.snapshot_failures and not account.has_plenty and self._has_long_logs()
-        is_waiting = has_failed or log_space is LogSpace.BLOCKED
-        self._set_room(min(account.room, 0) if is_waiting else account.room, segment // MARGIN_SHARE)
         self.is_overdrawn = account.room < -segment
-        context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
-        self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
-        self._log_bytes_max, self.memtable_bytes_max = account.log_bytes_max, account.memtable_bytes_max
-        self._due_ms = context.now_ms() + PLENTY_MS * account.has_plenty
         # A single failure doesn't show that the engine is stuck, because the next attempt gets more.
         self._is_stuck = (
             self.snapshot_failures > 1 or context.checkpoints_fail or log_space is LogSpace.BLOCKED
         )
+        # More data would take the space that a failed snapshot or the log is waiting for.
+        has_failed = self.snapshot_failures and not account.has_plenty and self._has_long_logs()
+        is_waiting = has_failed or log_space is LogSpace.BLOCKED
+        self._set_room(min(account.room, 0) if is_waiting else account.room, segment // MARGIN_SHARE)
+        context.pacer.hurries_compactions = self.is_overdrawn and engines.are_compacting
+        self.all_file_bytes = engines.live_bytes + engines.snapshot_bytes
+        self._log_bytes_max, self.memtable_bytes_max = account.log_bytes_max, account.memtable_bytes_max
+        self._due_ms = context.now_ms() + PLENTY_MS * account.has_plenty
         file_bytes, shielded_bytes = plan(
             account,
             max(self._lent, Lent.ENGINE) if engines.are_compacting and self.is_short else self._lent,
@@ -321,6 +321,7 @@ class DiskRoom:
         self.bytes = room
         level = 1 + int(math.log2(max(room, 1)) * LEVELS_PER_DOUBLING)
         self.flags = level << ROOM_SHIFT | DISK_SHORT * self.is_short | RESERVE_INCOMPLETE * (room < 0)
+        self.flags |= RESERVE_LOW * (self.is_short and not self.may_rewrite)
         if self.is_short == was_short:
             return
         if self.is_short:

@@ -107,7 +107,9 @@ class ScriptHost(Host[Job]):
         """Maps the jobs whose keys go to the meter to their weights."""
         self._node = long_scripts.node
         self._semantics = self._node.semantics
-        self._is_overdrawn = denial == NO_DISK_ROOM and self._node.health.room.is_overdrawn
+        self._is_overdrawn = denial == NO_DISK_ROOM and (
+            self._node.health.room.is_overdrawn or not self._node.may_rewrite
+        )
         """Whether even a script that has begun to write may not add data, as it would use up the reserve."""
         self._interpreters = interpreters
         self._interpreter: Interpreter | None = None
@@ -373,7 +375,7 @@ class ScriptHost(Host[Job]):
             if not self._database:  # Full indexes can refuse any write, so the earlier ones are discarded.
                 raise AbortError(error(FULL_INDEXES))
         if self._is_overdrawn and (
-            command.denied_on_oom or (command.rewrites and not self._node.health.room.may_rewrite)
+            command.denied_on_oom or (command.rewrites and not self._node.may_rewrite)
         ):
             raise AbortError(error(DISKS_WITHOUT_ROOM))
         return version_gate.refusal(COMMANDS_BY_NAME[words[0].lower()], words, self._node.semantics)

@@ -382,8 +382,7 @@ class Workspace:
 
     @property
     def may_rewrite(self) -> bool:
-        """Whether this node's disk can spare the space for commands such as RENAME, even if it is full."""
-        return self._node.health.room.may_rewrite
+        return self._node.may_rewrite
 
     def _execute_handler(self, command: Command, words: list[bytes], proto: int, in_script: bool) -> bytes:
         ctx, keyspace = self._context, self._keyspace

@@ -176,6 +176,17 @@ def is_refusal(error: Exception) -> bool:
     return is_temporary or str(error).startswith(("MISCONF", "TIMEOUT"))
 
 
+def compare_replicas(cluster: Cluster) -> bool:
+    """A digest needs an entry, which is refused like any write while a snapshot replaces a larger one."""
+    try:
+        check_digests(cluster, RECOVERY_S)
+    except redis.ResponseError as error:
+        if is_refusal(error):
+            raise RefusedError(str(error)) from error
+        raise
+    return True
+
+
 def show_files(cluster: Cluster) -> None:
     for node in cluster.nodes:
         subprocess.run(
@@ -217,7 +228,9 @@ def test_writes_resume_after_deleting(directory: Path, engine: str, seed: int) -
         else:
             run.insist([["FLUSHALL"]], RECOVERY_S, "FLUSHALL")
         run.require_writes()
-        check_digests(cluster, RECOVERY_S)
+        wait_until(
+            lambda: compare_replicas(cluster), timeout_s=RECOVERY_S, what="digests", expected=(RefusedError,)
+        )
 
 
 @pytest.mark.slow

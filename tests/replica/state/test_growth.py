@@ -49,8 +49,8 @@ def site(tmp_path):
 
 def leave(site, room, *, is_overdrawn=False):
     for node in site.cluster.nodes.values():
-        leave_room(node, room)
         node.room.is_overdrawn = is_overdrawn
+        leave_room(node, room)
     site.run(1000)
     return site.client()
 
@@ -242,6 +242,18 @@ def test_small_rename_between_groups_stays_out_of_the_log_once_the_reserve_runs_
     assert "MISCONF" in send(client, "RENAME f c")
     assert logged_bytes(site) - before < 1000
     assert send(leave(site, -1), "RENAME f c") == "OK"
+
+
+@pytest.mark.parametrize("line", ["RENAME f c", "EXPIRE f 99", "EVAL redis.call('EXPIRE',KEYS[1],99) 1 f"])
+@pytest.mark.parametrize("sparing", [1, 2, 3])
+def test_one_node_that_can_spare_space_admits_no_rewrite_for_the_others(site, line, sparing):
+    site.client().call("SET", "f", 1)
+    leave(site, -1, is_overdrawn=True)
+    node = site.cluster.nodes[sparing]
+    node.room.is_overdrawn = False
+    leave_room(node, 0)
+    site.run(1000)
+    assert "MISCONF" in send(site.client(sparing), line)
 
 
 def test_swapdb_must_fit_too(site):
