@@ -1,4 +1,4 @@
-"""`python -m benchmarks.latency`: the median and p99 of GET and SET at a fixed rate, beside a durable Valkey.
+"""`python -m benchmarks.latency`: latency and CPU time at a fixed rate, beside a durable Valkey.
 
 The requests come from `benchmarks.paced`, whose connections are divided among all nodes.  Any error or wrong
 value fails the run.  Needs valkey-server.
@@ -27,29 +27,31 @@ from benchmarks.workloads import KEYS, VALUE_BYTES
 @dataclass(frozen=True)
 class Command:
     name: str
-    reads: int
+    option: str
 
     def __str__(self) -> str:
         return self.name
 
 
-COMMANDS: Final = (Command("GET", 1), Command("SET", 0))
+COMMANDS: Final = (Command("GET", "--reads=1"), Command("SET", "--reads=0"), Command("script", "--script"))
 """GET comes first, because it expects the values of the fill."""
 
 
 def measure(system: System, command: Command, rate: float, seconds: int) -> Rate:
-    with paced.start_writer(rate, KEYS, VALUE_BYTES, f"--reads={command.reads}") as load:
+    with paced.start_writer(rate, KEYS, VALUE_BYTES, command.option) as load:
         paced.aim(load, [f"{each.host}:{each.port}" for each in system.entrances()])
+        before_s = system.cpu_s()
         time.sleep(seconds)
+        cpu_us = (system.cpu_s() - before_s) / (rate * seconds) * 1e6
         seen = json.loads(paced.tell(load, ""))
     if seen["errors"] or seen["wrong"]:
         raise LoadError(f"{system.name}: {len(seen['wrong'])} wrong values, errors: {seen['errors']}")
     figures = paced.summary([ms for _, ms in seen["rows"]])
-    return Rate(len(seen["rows"]) / seconds, figures["p50_ms"], figures["p99_ms"], len(seen["rows"]))
+    return Rate(len(seen["rows"]) / seconds, figures["p50_ms"], figures["p99_ms"], len(seen["rows"]), cpu_us)
 
 
 def lines_of(rounds: list[Rate]) -> str:
-    return "\n".join(f"{each.p50_ms:.2f} and {each.p99_ms:.2f}" for each in rounds)
+    return "\n".join(f"{each.p50_ms:.2f} / {each.p99_ms:.2f} ms; {each.cpu_us:.0f} µs" for each in rounds)
 
 
 @click.command(help=__doc__, context_settings={"default_map": {"seconds": 10}})
@@ -64,7 +66,7 @@ def main(rate: float, **options: Any) -> None:
         for command in commands:
             loads = {system.name: partial(measure, system, command, rate) for system in systems}
             run_rounds(plan, results, command, loads)
-    table = Table("", *results.systems, title="The median and p99 of each round, in ms")
+    table = Table("", *results.systems, title="The median, p99 and CPU time per request of each round")
     for case, by_system in results.rates.items():
         table.add_row(str(case), *map(lines_of, by_system.values()))
     machine.console().print(table)

@@ -35,6 +35,8 @@ class Rate:
     p50_ms: float
     p99_ms: float
     requests: int
+    cpu_us: float | None = None
+    """The CPU time of all servers for each request, if that was measured."""
 
 
 @dataclass(frozen=True)

@@ -238,4 +238,5 @@ class Core:
     def _synced(self, position: int) -> None:
         self._disk.durable = position
         self._is_syncing = False
-        self._input(self._node.on_durable)
+        if not self._disk.is_muted:
+            self._input(self._node.on_durable)

@@ -38,6 +38,8 @@ ZIPF_EXPONENT = 0.99
 FIRST_VERSION = 1 << 40
 """The values of this load are the `noise` of numbers that no key has."""
 READ_BACK_KEYS = 200
+SCRIPT = b"redis.call('exists', KEYS[1]) return redis.call('set', KEYS[1], ARGV[1])"
+"""Like a lock, it looks at its key before it writes."""
 
 
 class Request(NamedTuple):
@@ -101,7 +103,10 @@ class Connection(asyncio.Protocol):
 class Load:
     """All connections of one process.  To be read, keys must have been filled with random values."""
 
-    def __init__(self, numbers: Sequence[int], size: int, reads: float, *, is_skewed: bool) -> None:
+    def __init__(
+        self, numbers: Sequence[int], size: int, reads: float, *, is_skewed: bool, uses_script: bool = False
+    ) -> None:
+        self._write = (b"EVAL", SCRIPT, b"1") if uses_script else (b"SET",)
         self._numbers = numbers
         self._size = size
         self._reads = reads
@@ -217,7 +222,9 @@ class Load:
             connection.send(Request(due, number), b"GET", key(number))
         else:
             version = next(self._next_versions)
-            connection.send(Request(due, number, version), b"SET", key(number), noise(version, self._size))
+            connection.send(
+                Request(due, number, version), *self._write, key(number), noise(version, self._size)
+            )
 
     def read_back(self) -> None:
         """Note the keys that do not hold what was written last."""
@@ -274,11 +281,14 @@ def summary(times: list[float]) -> dict[str, float]:
 @click.option("--rate", default=5_000.0, help="Requests in a second.")
 @click.option("--reads", default=0.0, help="The part of them that are GETs.")
 @click.option("--skewed", is_flag=True, help="Choose keys by Zipf's law, not uniformly.")
+@click.option("--script", is_flag=True, help="Write with a script instead of SET.")
 @click.option("--connections", default=25)
-def main(keys: int, first: int, size: int, rate: float, reads: float, skewed: bool, connections: int) -> None:
+def main(
+    keys: int, first: int, size: int, rate: float, reads: float, skewed: bool, script: bool, connections: int
+) -> None:
     """Send requests, and say how it went."""
     gc.disable()  # its pauses are not the server's
-    load = Load(range(first, first + keys), size, reads, is_skewed=skewed)
+    load = Load(range(first, first + keys), size, reads, is_skewed=skewed, uses_script=script)
     # With epoll, timers are rounded up to milliseconds, and that delay would count as latency.
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
         runner.run(load.run(connections, rate))

@@ -21,6 +21,7 @@ Document = dict[str, Any]
 Table = list[list[str]]
 """The first row has the headings."""
 
+PACED = {"SET": "SET", "GET": "GET", "script": "Script"}
 LATENCY, PEERS, QUEUES = "Latency at a fixed rate", "Valkey and etcd", "Job queues"
 MIXED, WORKLOADS, UNCACHED = "Mixed loads", "Everyday workloads", "Uncached data"
 REPLICATED: Final = f"{PEER}, 2 replicas"
@@ -101,6 +102,15 @@ def latencies(document: Document, titles: dict[str, str]) -> Table:
     table = [["Workload", *(SYSTEMS.get(name, name) for name in systems)]]
     for case, title in titles.items():
         table.append([title, *(cell(cases[case][name]["rounds"]) for name in systems)])
+    return table
+
+
+def cpu_times(document: Document, titles: dict[str, str]) -> Table:
+    cases = by_case(document)
+    table = [["CPU time per request", *(SYSTEMS.get(name, name) for name in cases["SET"])]]
+    for case, title in titles.items():
+        times = (median(each["cpu_us"] for each in row["rounds"]) for row in cases[case].values())
+        table.append([f"{title}, all processes", *(f"{each:,.0f} µs" for each in times)])
     return table
 
 
@@ -220,7 +230,7 @@ def footprint(document: Document) -> list[Table]:
 
 
 BY_HEADING: Final[dict[str, Callable[[Document], list[Table]]]] = {
-    LATENCY: lambda document: [latencies(document, {"SET": "SET", "GET": "GET"})],
+    LATENCY: lambda document: [latencies(document, PACED), cpu_times(document, PACED)],
     PEERS: peers,
     QUEUES: queues,
     MIXED: mixed,

@@ -34,7 +34,7 @@ struct redraft_writer {
      */
     sem_t queued;
     _Atomic uint64_t durable;
-    _Atomic int error;
+    _Atomic int error, is_muted;
     _Atomic uint64_t sync_counts[REDRAFT_SYNC_BUCKETS], sync_usec;
     int event_fd, mark_fd;
     uint32_t chain; /* The last checksum written; used only by the writer thread. */
@@ -121,7 +121,7 @@ static void *run(void *argument) {
         if (atomic_load(&writer->error) == 0) {
             int error = write_jobs(writer, jobs);
             if (error != 0) atomic_store(&writer->error, error);
-            signal_eventfd(writer);
+            if (error != 0 || !atomic_load(&writer->is_muted)) signal_eventfd(writer);
             if (error == 0 && writer->mark_fd >= 0) write_mark(writer);
         }
         while (jobs != NULL) {
@@ -175,7 +175,13 @@ int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8
     return 0;
 }
 
-uint64_t redraft_writer_durable(redraft_writer *writer) { return atomic_load(&writer->durable); }
+void redraft_writer_mute(redraft_writer *writer) { atomic_store(&writer->is_muted, 1); }
+
+/* Each thread stores its variable before it loads the other's, so a sync is either returned or signalled. */
+uint64_t redraft_writer_durable(redraft_writer *writer) {
+    atomic_store(&writer->is_muted, 0);
+    return atomic_load(&writer->durable);
+}
 
 int redraft_writer_error(redraft_writer *writer) { return atomic_load(&writer->error); }
 

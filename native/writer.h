@@ -26,6 +26,9 @@ redraft_writer *redraft_writer_start(int event_fd, int mark_fd, uint64_t durable
 int redraft_writer_submit(redraft_writer *writer, int fd, uint64_t offset, uint8_t *batch, size_t length,
                           uint32_t seed, int restart);
 
+/* Signal only failures, until the next call of redraft_writer_durable. */
+void redraft_writer_mute(redraft_writer *writer);
+
 /* These return the last durable sequence number, and the errno that stopped the writer or 0. */
 uint64_t redraft_writer_durable(redraft_writer *writer);
 int redraft_writer_error(redraft_writer *writer);

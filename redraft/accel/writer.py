@@ -46,6 +46,10 @@ class FileWriter:
             raise MemoryError("no memory for a log write")
         self._held.append(buffer)
 
+    def mute(self) -> None:
+        if self._outcome is None:
+            lib.redraft_writer_mute(self._writer)
+
     def durable(self) -> int:
         if self._outcome is not None:
             return self._outcome[0]

@@ -8,15 +8,17 @@
 3. *Apply*: committed entries are applied, and confirmed reads are executed while the next read round is in
    flight.  The replies may release further requests, so steps 1 and 2 then run again.
 
+A leader mutes the log while its own sync can't commit anything, and asks for its progress when a message or a
+tick arrives.
+
 The event loop never writes the log itself, not even with `io_submit`, which can also block on a hung disk.
-At a thrifty leader of three nodes, a lone SET needs 21 system calls and a GET needs 9, not counting ticks and
+At a thrifty leader of three nodes, a lone SET needs 19 system calls and a GET needs 9, not counting ticks and
 the spare replica:
 
     Thread            Woken by                System calls                                Needed for
     leader            the request             epoll_wait, recv, send; futex for a write   both
     follower          the entry               epoll_wait, recv, futex                     SET
-    both log writers  the batch               futex, pwrite, fdatasync, write             SET
-    leader            its sync                epoll_wait                                  SET
+    both log writers  the batch               futex, pwrite, fdatasync; one write         SET
     follower          its sync                epoll_wait, send                            SET
     follower          the read round          epoll_wait, recv, send                      GET
     leader            the follower's answer   epoll_wait, recv, send                      both
@@ -27,7 +29,7 @@ Each log writer then updates the log's mark with another pwrite, for which nothi
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from math import inf
 from typing import Final
@@ -65,7 +67,8 @@ class FlushCycle:
     Call `run` after every turn, and `release_durable` when the log writer reports progress.
     """
 
-    def __init__(self, node: NodeParts, node_log: NodeLog) -> None:
+    def __init__(self, node: NodeParts, node_log: NodeLog, topology_applied: Callable[[], None]) -> None:
+        self._topology_applied = topology_applied
         self._work = node.work
         self._gateways = node.gateways
         self._replicas = node.replicas
@@ -85,6 +88,8 @@ class FlushCycle:
         self._repairs_end = node_log.flush()
         """The log position just after the repairs that were written when the replicas were opened."""
         self._durable = 0
+        self.is_muted = False
+        """Whether the log doesn't report its progress, which the next message or tick must look up."""
         self._slow_entries = SlowEntries()
         self._awaiting_sync: deque[tuple[int, Replica, Output]] = deque()
         """Raft outputs that wait for a log sync, each with the log position that must be durable first."""
@@ -141,12 +146,13 @@ class FlushCycle:
         work, links = self._work, self._links
         replicas, work.to_collect = work.to_collect, {}
         outputs: list[tuple[Replica, Output]] = []
-        wrote = False
+        wrote, needs_answers = False, True
         for replica in replicas:
             replica.wake_ms = 0.0  # The replica's Raft deadline may have changed.
             if replica.quiet_periods:
                 self._context.awake.wake(replica)
-            output = replica.raft.take_output()
+            raft = replica.raft
+            output = raft.take_output()
             if output is None:
                 continue
             group = replica.group.group_id
@@ -160,11 +166,22 @@ class FlushCycle:
             if waits_for_sync:
                 outputs.append((replica, output))
                 wrote = wrote or output.wrote
-            if replica.applier.applied_index < replica.raft.commit_index:
+                # A leader's own sync commits nothing before a follower has answered.
+                needs_answers &= (
+                    raft.role is LEADER
+                    and len(raft.configuration.voters) > 1
+                    and not output.messages_after_sync
+                )
+            if replica.applier.applied_index < raft.commit_index:
                 work.to_apply[self._gateways[group]] = None
         if outputs:
             if links.due:
                 links.flush()  # Send first, because the log writer may take over this core when it wakes.
+            if self.is_muted:
+                self.release_durable()
+            if needs_answers and not self._awaiting_sync:
+                self.is_muted = True
+                self._log.mute()
             position = self._log.flush()
             for replica, output in outputs:
                 self._awaiting_sync.append((position, replica, output))
@@ -173,10 +190,15 @@ class FlushCycle:
             if not wrote and len(self._awaiting_sync) == len(outputs):
                 # No sync is outstanding, except possibly for the repairs made at startup.
                 is_repaired = self._durable >= self._repairs_end
-                self.release_durable(position if is_repaired else self._log.take_durable())
+                self.release_durable(position if is_repaired else None)
 
-    def release_durable(self, durable: int) -> None:
-        """Send the messages that waited for the log to be durable up to this position, and notify Raft."""
+    def release_durable(self, durable: int | None = None) -> None:
+        """Send the messages that waited for the log, and notify Raft.  By default, ask the log how far it is.
+
+        Raises StorageFailedError if a write or sync has failed.
+        """
+        if durable is None:
+            durable, self.is_muted = self._log.take_durable(), False
         awaiting_sync, self._durable = self._awaiting_sync, durable
         while awaiting_sync and awaiting_sync[0][0] <= durable:
             _position, replica, output = awaiting_sync.popleft()
@@ -184,7 +206,10 @@ class FlushCycle:
             if self._replicas.get(group) is not replica:
                 continue  # The replica was removed in the meantime.
             for peer, message in output.messages_after_sync:
-                self._links.send(peer, group, message)
+                # The answer to a mere commit index repeats the last one, so it needn't wake the leader.
+                is_repeated = not output.wrote and message == replica.last_answer
+                (self._links.defer if is_repeated else self._links.send)(peer, group, message)
+                replica.last_answer = message
             if output.wrote:
                 raft, (index, term, saved_term) = replica.raft, output.stable
                 replica.synced = index, term
@@ -227,15 +252,18 @@ class FlushCycle:
                 self._context.awake.wake(replica)
             if self._gateways[gateway.group_id].apply(replica):
                 work.to_apply[gateway] = None
-            self._snapshots.applied(replica)
+            applier = replica.applier
+            if applier.disk is not None or applier.wants_digest:
+                self._snapshots.applied(replica)
             if gateway.group_id in self._eviction.shrinking:
                 self._eviction.advance(gateway.group_id)
             if gateway.group_id == TOPOLOGY_GROUP:
                 self._topology.applied()
+                self._topology_applied()
                 self._change_delivery.review()
             elif gateway.group_id in blocked_keys.wait_queues:
                 blocked_keys.due[gateway.group_id] = None
-            if replica.applier.keyspace.capture is not None:
+            if applier.keyspace.capture is not None:
                 self._change_delivery.applied(replica)
             if peers := self._context.transactions.applied(replica):
                 self._send_commit_index(replica, peers)

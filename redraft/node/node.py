@@ -14,7 +14,7 @@ from pathlib import Path
 
 from redraft.base.configuration.config import Config
 from redraft.base.limits import TICK_MS
-from redraft.node.chores import chores_of
+from redraft.node.chores import Chores
 from redraft.node.doze import Doze
 from redraft.node.flush_cycle import FlushCycle
 from redraft.node.hosting.replica_storage import ReplicaStorage
@@ -79,11 +79,13 @@ class Node(NodeParts):
         )
         self.api = NodeApi(self, startup)
         self._handlers = message_handlers(self)
-        self._flush_cycle = FlushCycle(self, node_log)
+        self._chores = Chores(self, node_log)
+        self._flush_cycle = FlushCycle(self, node_log, self._chores.hurry)
         self.flush = self._flush_cycle.run
         """Acts on all inputs since the last flush, and returns when the next flush is needed."""
+        self.on_durable = self._flush_cycle.release_durable
+        """Handles progress of the log writer.  Raises StorageFailedError if a write or sync failed."""
         self.doze = Doze()
-        self._chores = chores_of(self)
         self._beat_ms = 0.0
         self.room.measure()  # The replay of the logs must keep to the limits.
         self.raft_timers.campaign_early()
@@ -92,6 +94,8 @@ class Node(NodeParts):
 
     def on_frame(self, peer: int, group: int, message: object) -> None:
         """Handle a message from a peer.  Most messages for unknown groups are ignored."""
+        if self._flush_cycle.is_muted:
+            self.on_durable()
         if self.doze.is_on and type(message) not in _ROUTINE:
             self.doze.rouse(self.context.now_ms())
         if group in self.gateways or group == NO_GROUP:
@@ -110,6 +114,7 @@ class Node(NodeParts):
         self.role_fence.report_to(peer)
         self.heartbeat.link_up(peer)
         for group, replica in self.replicas.items():
+            replica.last_answer = None  # The leader waits for the answer to its first probe.
             if replica.leads:
                 replica.raft.peer_reset(peer)
                 self.work.to_collect[replica] = None
@@ -144,10 +149,6 @@ class Node(NodeParts):
         self.work.to_pump.update(self.work.unanswered)
         self.questions.link_down(peer)
 
-    def on_durable(self) -> None:
-        """Handle progress of the log writer.  Raises StorageFailedError if a write or sync failed."""
-        self._flush_cycle.release_durable(self._log.take_durable())
-
     def tick(self) -> None:
         """Run the timer-driven work: elections, heartbeats, timeouts and periodic jobs."""
         now_ms, awake = self.context.now_ms(), self.context.awake
@@ -156,6 +157,8 @@ class Node(NodeParts):
         was_paused = request_clock.tick(now_ms, peer_is_busy=bool(busy) and self.requests.depends_on(busy))
         if was_paused:
             self.heartbeat.resume(self.replicas.values(), now_ms)
+        if self._flush_cycle.is_muted:
+            self.on_durable()
         self.links.release_deferred()
         awake.tick(now_ms)
         self.raft_timers.tick(now_ms)

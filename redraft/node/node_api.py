@@ -224,9 +224,8 @@ class NodeApi:
     def denial(self) -> Denial:
         """The writes that some node has no memory for, or some group no disk space."""
         node = self._node
-        return (
-            self.is_over_memory or node.disk_denial() or next(iter(node.health.full_prefixes.values()), False)
-        )
+        denial = self.heartbeat.shortages() and (self.is_over_memory or node.disk_denial())
+        return denial or next(iter(node.health.full_prefixes.values()), False)
 
     @property
     def may_rewrite(self) -> bool:

@@ -398,9 +398,8 @@ class NodeParts:
 
     def disk_denial(self) -> Denial:
         """Return NO_DISK_ROOM if some group denies writes for lack of disk space, and otherwise False."""
-        heartbeat = self.heartbeat
-        groups = (each.group for each in self.gateways.values()) if heartbeat.is_any_short() else ()
-        return NO_DISK_ROOM if NO_DISK_ROOM in map(heartbeat.denial, groups) else False
+        groups = (each.group for each in self.gateways.values())
+        return NO_DISK_ROOM if NO_DISK_ROOM in map(self.heartbeat.denial, groups) else False
 
     def clocks_stepped(self) -> None:
         """Take a recorded step in the node's time and in its groups at once, so that TIME and EXAT agree."""

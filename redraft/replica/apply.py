@@ -437,7 +437,7 @@ class Applier:
             clock_offset_ms=self.clock_offset_ms,
         )
         is_stamp = True
-        for batch in decode_batches(payload, header.batch_count):
+        for batch in decode_batches(payload, header):
             if is_stamp and batch.commands and batch.commands != STAMP_REQUEST:
                 is_stamp = False
             session = self.sessions.admit(batch)

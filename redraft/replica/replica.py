@@ -94,6 +94,7 @@ class Replica:
         "group",
         "known_leadership",
         "lagging_indexes",
+        "last_answer",
         "opened_log",
         "proposed",
         "quiet_periods",
@@ -131,6 +132,8 @@ class Replica:
 
         The log never contains entries before this range.
         """
+        self.last_answer: object = None
+        """The last Raft message that has waited for the log."""
         self.borrows = False
         """Whether the replica was created by a split, and its initial state is not yet on disk.
 
@@ -397,9 +400,7 @@ class Replica:
         count = 1
         try:
             if entry.kind == _BATCHES:
-                batches = (
-                    decode_batches(each.data, decode_header(each.data).batch_count) for each in entries
-                )
+                batches = (decode_batches(each.data) for each in entries)
                 requests = b"".join([batch.commands for batch in chain.from_iterable(batches)])
                 if preload(keyspace, requests, decode_header(entry.data).seed):
                     count = len(entries)

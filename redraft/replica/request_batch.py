@@ -116,16 +116,17 @@ class RequestBatch(msgspec.Struct, frozen=True, gc=False):
         return msgspec.structs.replace(self, marks=marks, commands=self.commands[:end])
 
 
-class PayloadHeader(msgspec.Struct, frozen=True, gc=False):
+class PayloadHeader(msgspec.Struct, gc=False):
     version: int
     deny_oom: Denial
     batch_count: int
     clock_ms: int
     seed: int
+    batches_end: int
     memory_bytes_max: int = UNLIMITED
+    on_disk: bool = False
     settings: EntrySettings = DEFAULT_SETTINGS
     reserved: Sequence[WaitCondition] = ()
-    on_disk: bool = False
     room_bytes: int = UNLIMITED
 
 
@@ -217,7 +218,19 @@ def encode_payload(
 
 def decode_header(payload: bytes) -> PayloadHeader:
     """Return a payload's header; raises OutdatedError for an unknown semantics version."""
-    version, flags, batch_count, clock_ms, seed = PAYLOAD_HEADER.unpack_from(payload)
+    version, flags, bits, clock_ms, seed = PAYLOAD_HEADER.unpack_from(payload)
+    count, memory, on_disk, trailers = _decode_flags(version, flags, bits)
+    header = PayloadHeader(
+        version, flags & FLAG_DENY_OOM != 0, count, clock_ms, seed, len(payload), memory, on_disk
+    )
+    if trailers:
+        _read_trailers(header, payload, trailers)
+    return header
+
+
+@lru_cache(maxsize=256)
+def _decode_flags(version: int, flags: int, bits: int) -> tuple[int, int, bool, int]:
+    """Return the count of batches, the memory limit, ON_DISK, and the flags and bits that mark trailers."""
     if version not in semantics.RELEASED:
         if version < semantics.NEWEST:
             raise OutdatedError(
@@ -230,44 +243,35 @@ def decode_header(payload: bytes) -> PayloadHeader:
             "other nodes run."
         )
     memory = MEMORY_LEVELS[level - 1] if (level := flags >> _MEMORY_SHIFT) else UNLIMITED
-    settings, end, room = DEFAULT_SETTINGS, len(payload), UNLIMITED
-    if batch_count & HAS_ROOM and version >= RECORDED_ROOM:
-        end, batch_count = end - ROOM.size, batch_count - HAS_ROOM
-        (room,) = ROOM.unpack_from(payload, end)
-    deny_oom: Denial = flags & FLAG_DENY_OOM != 0
-    if batch_count & DENY_PREFIXES and version >= INDEX_MEMORY_DENIAL:
-        start, batch_count = _trailer_at(payload, end), batch_count - DENY_PREFIXES
-        deny_oom, end = _decode_denial(payload[start : end - LENGTH.size]), start
-    if flags & FLAG_SETTINGS:
-        start = _trailer_at(payload, end)
-        settings, end = _decode_settings(payload[start : end - LENGTH.size]), start
-    reserved: Sequence[WaitCondition] = ()
-    if flags & FLAG_RESERVED:
-        reserved = _decode_reserved(payload[_trailer_at(payload, end) : end - LENGTH.size])
-    on_disk = batch_count >= ON_DISK and version >= SLICED_REMOVALS
-    batch_count -= ON_DISK * on_disk
-    return PayloadHeader(
-        version, deny_oom, batch_count, clock_ms, seed, memory, settings, reserved, on_disk, room
-    )
+    known = HAS_ROOM * (version >= RECORDED_ROOM) | DENY_PREFIXES * (version >= INDEX_MEMORY_DENIAL)
+    trailers = bits & known
+    on_disk = bits >= ON_DISK and version >= SLICED_REMOVALS
+    count = bits - trailers - ON_DISK * on_disk
+    return count, memory, on_disk, trailers | flags & (FLAG_SETTINGS | FLAG_RESERVED)
 
 
-def _trailer_at(payload: bytes, end: int) -> int:
-    """Return the start offset of the trailer (such as the settings) that ends at offset `end`."""
-    return end - LENGTH.size - int.from_bytes(payload[end - LENGTH.size : end], "little")
+def _read_trailers(header: PayloadHeader, payload: bytes, trailers: int) -> None:
+    def take() -> bytes:
+        end = header.batches_end - LENGTH.size
+        header.batches_end = end - LENGTH.unpack_from(payload, end)[0]
+        return payload[header.batches_end : end]
+
+    if trailers & HAS_ROOM:
+        header.batches_end -= ROOM.size
+        (header.room_bytes,) = ROOM.unpack_from(payload, header.batches_end)
+    if trailers & DENY_PREFIXES:
+        header.deny_oom = _decode_denial(take())
+    if trailers & FLAG_SETTINGS:
+        header.settings = _decode_settings(take())
+    if trailers & FLAG_RESERVED:
+        header.reserved = _decode_reserved(take())
 
 
-def decode_batches(payload: bytes, count: int) -> list[RequestBatch]:
-    end = len(payload)
-    if payload[3] << 8 & HAS_ROOM and payload[0] >= RECORDED_ROOM:
-        end -= ROOM.size
-    if payload[3] << 8 & DENY_PREFIXES and payload[0] >= INDEX_MEMORY_DENIAL:
-        end = _trailer_at(payload, end)
-    if payload[1] & FLAG_SETTINGS:
-        end = _trailer_at(payload, end)
-    if payload[1] & FLAG_RESERVED:
-        end = _trailer_at(payload, end)
-    batches = read_batches(RequestBatch, payload, PAYLOAD_HEADER.size, end)
-    assert len(batches) == count, "an entry has more or fewer batches than it says"
+def decode_batches(payload: bytes, header: PayloadHeader | None = None) -> list[RequestBatch]:
+    """Return the batches of a payload.  Pass its header if that is decoded already."""
+    header = header or decode_header(payload)
+    batches = read_batches(RequestBatch, payload, PAYLOAD_HEADER.size, header.batches_end)
+    assert len(batches) == header.batch_count, "an entry has more or fewer batches than it says"
     return batches
 
 

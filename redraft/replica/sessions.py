@@ -38,14 +38,11 @@ class Session:
 
     def acknowledge(self, below: int) -> None:
         """Discard the cached replies of all batches whose sequence number is less than `below`."""
-        before = self.acknowledged_below
-        if below - self.acknowledged_below > len(self.replies):  # Delegated reads leave numbers unused.
-            self.replies = {number: each for number, each in self.replies.items() if number >= below}
+        if below > self.acknowledged_below:
             self.acknowledged_below = below
-        while self.acknowledged_below < below:
-            self.replies.pop(self.acknowledged_below, None)
-            self.acknowledged_below += 1
-        assert self.acknowledged_below == max(before, below)
+            for number in tuple(self.replies):
+                if number < below:
+                    del self.replies[number]
 
 
 class Sessions:
@@ -71,8 +68,7 @@ class Sessions:
             reached("a batch arrives after its session has ended")
             return None
         assert session.incarnation == batch.incarnation, "a session serves one run of its node"
-        if batch.acknowledged_below > session.acknowledged_below:
-            session.acknowledge(batch.acknowledged_below)
+        session.acknowledge(batch.acknowledged_below)
         return session if batch.sequence >= session.acknowledged_below else None
 
     def replies_to(self, origin: int, incarnation: int, sequence: int) -> list[Reply] | None:

@@ -25,7 +25,7 @@ from redraft.commands.table.all_commands import COMMAND_IDS, COMMANDS
 from redraft.commands.transaction import segments_of, watched_keys
 from redraft.raft.entry import Entry, EntryKind
 from redraft.replica.replica import Replica
-from redraft.replica.request_batch import decode_batches, decode_evicted, decode_header
+from redraft.replica.request_batch import decode_batches, decode_evicted
 from redraft.replica.state import change_streams, group_reads, group_transactions, stored_reads, write_sets
 from redraft.replica.state.request_slots import keys_of_request, requests_in
 from redraft.topology.slots import SLOTS
@@ -103,7 +103,7 @@ class _Writes:
         self._entry = entry
         self._requests = b""
         if entry.kind == EntryKind.BATCHES:
-            batches = decode_batches(entry.data, decode_header(entry.data).batch_count)
+            batches = decode_batches(entry.data)
             self._requests = b"".join([batch.commands for batch in batches])
         slots = set(scan_commands(self._requests)[1::3])
         self.slots: set[int] | None = slots

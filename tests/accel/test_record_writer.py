@@ -88,6 +88,27 @@ def test_writer_continues_a_chain_in_the_next_file(
 
 
 @pytest.mark.parametrize("variant", VARIANTS)
+@pytest.mark.parametrize(
+    ("mode", "asks", "signals"),
+    [(os.O_RDWR, False, False), (os.O_RDWR, True, True), (os.O_RDONLY, False, True)],
+)
+def test_muted_writer_signals_only_failures_until_it_is_asked(
+    variant: type[FileWriter], mode: int, asks: bool, signals: bool, event_fd: int, tmp_path: Path
+) -> None:
+    fd = os.open(tmp_path / "segment", mode | os.O_CREAT)
+    writer = variant(event_fd, -1, 0, 0)
+    writer.mute()
+    if asks:
+        assert writer.durable() == 0
+    writer.submit(fd, 0, encode_batch(1, b"", 0), SEED, True)
+    writer.stop()
+    ready = select.poll()
+    ready.register(event_fd, select.POLLIN)
+    assert bool(ready.poll(0)) == signals
+    os.close(fd)
+
+
+@pytest.mark.parametrize("variant", VARIANTS)
 def test_writer_stops_at_the_first_failure(variant: type[FileWriter], event_fd: int, tmp_path: Path) -> None:
     """The errno is kept, the durable sequence does not change, and later batches are dropped."""
     fd = os.open(tmp_path / "segment", os.O_RDWR | os.O_CREAT)

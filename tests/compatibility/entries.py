@@ -19,7 +19,7 @@ from redraft.base.long_reply import whole
 from redraft.raft.entry import Entry
 from redraft.replica.apply import Applier
 from redraft.replica.digest import DigestBuilder
-from redraft.replica.request_batch import decode_batches, decode_header
+from redraft.replica.request_batch import decode_batches
 from redraft.replica.snapshot_conversion import encode_checkpoint
 from redraft.replica.topology_applier import TopologyApplier
 from redraft.simulation.core.memory_log import MemoryLog
@@ -128,7 +128,7 @@ def requests_of(applied: Applied) -> list[object]:
     """Return the requests of an entry that have replies."""
     answered = {answer[:3] for answer in applied.answers}
     reader = hiredis.Reader()
-    for batch in decode_batches(applied.data, decode_header(applied.data).batch_count):
+    for batch in decode_batches(applied.data):
         if (batch.origin, batch.incarnation, batch.sequence) in answered:
             reader.feed(batch.commands)
     return list(iter(reader.gets, False))

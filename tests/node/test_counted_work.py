@@ -19,8 +19,9 @@ pytestmark = pytest.mark.slow
 
 # The calls, messages, syncs and entries of all nodes per operation, up to a tenth above the present counts.
 LIMITS = {
-    Case("set", connections=1, leaders="together"): (290, 2.6, 2.2, 1.1),
-    Case("get", connections=1, leaders="together"): (146, 2.2, 0, 0),
+    Case("set", connections=1, leaders="together"): (262, 2.5, 2.2, 1.1),
+    Case("get", connections=1, leaders="together"): (138, 2.2, 0, 0),
+    Case("tagged", connections=1, leaders="together"): (545, 2.55, 2.2, 1.1),
     Case("multi", connections=1, leaders="together"): (1260, 4.7, 2.3, 2.2),
     Case("script", connections=1, leaders="together"): (1395, 4.7, 2.3, 2.2),
     Case("set", leaders="together"): (13.7, 0.14, 0.046, 0.066),
@@ -74,6 +75,7 @@ def test_cluster_clients_scale_linearly(count, load, nodes):
     cases = [Case(load, "cluster", connections=connections, nodes=size) for size in (3, nodes)]
     small, large = (count(case, 20)["busiest"] for case in cases)
     assert large["calls"] > 0
+    small["sends"] = small["messages"]  # Only where all groups have the same nodes do messages share sends.
     for measure in small:
         assert large[measure] * nodes <= 1.25 * small[measure] * 3, measure
 

@@ -33,7 +33,7 @@ def proposals_with(*requests: RecordedRequest, bytes_max: int = 1000, commands_m
 
 
 def decoded(data: bytes) -> RequestBatch:
-    (batch,) = decode_batches(encode_payload(0, 0, False, [data]), 1)
+    (batch,) = decode_batches(encode_payload(0, 0, False, [data]))
     return batch
 
 

@@ -49,7 +49,7 @@ def test_reserved_keys_have_their_golden_bytes() -> None:
     payload = encode_payload(1, 2, False, [GOLDEN_HEADER], semantics.RELEASE_0_2, settings, reserved)
     header = decode_header(payload)
     assert (header.reserved, header.settings) == (reserved, settings)
-    assert len(list(decode_batches(payload, 1))) == 1
+    assert len(list(decode_batches(payload))) == 1
 
 
 def test_denied_prefixes_come_last_and_only_since_release_0_5() -> None:
@@ -58,7 +58,7 @@ def test_denied_prefixes_come_last_and_only_since_release_0_5() -> None:
     assert (payload[1:4].hex(), payload[-8:].hex()) == ("0601c0", "91c4016404000000")
     header = decode_header(payload)
     assert (header.deny_oom, header.on_disk, header.settings, header.reserved) == ((b"d",), True, *rest)
-    assert len(decode_batches(payload, header.batch_count)) == 1
+    assert len(decode_batches(payload, header)) == 1
     denied, allowed = (encode_payload(1, 2, each, [], semantics.RELEASE_0_4) for each in ((b"d",), False))
     assert denied == allowed
 
@@ -112,9 +112,7 @@ def test_payload_returns_what_was_put_in(batches: list, deny: bool) -> None:
         deny,
         len(batches),
     )
-    for expected, batch, data in zip(
-        batches, decode_batches(payload, header.batch_count), encoded, strict=True
-    ):
+    for expected, batch, data in zip(batches, decode_batches(payload, header), encoded, strict=True):
         origin, incarnation, sequence, registers, requests = expected
         assert batch_identity(data) == (origin, incarnation, sequence)
         assert astuple(batch)[:4] == (origin, incarnation, sequence, 1)
@@ -127,4 +125,4 @@ def test_payload_with_bytes_after_its_batches_is_a_bug() -> None:
     """A payload that does not end with its last batch stops the node instead of being half applied."""
     payload = encode_payload(1, 1, False, [encode_batch(1, 1, 1, 1, True, [], [])]) + b"!"
     with pytest.raises(ValueError, match="runs past"):
-        list(decode_batches(payload, 1))
+        list(decode_batches(payload))

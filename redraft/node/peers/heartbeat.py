@@ -325,20 +325,16 @@ class Heartbeat:
         sparing = {each for each in group.voters if not self.flags_of(each) & RESERVE_LOW}
         return self._health.room.may_rewrite and Configuration(group.voters).is_quorum(sparing)
 
-    def is_any_short(self) -> bool:
-        """Return whether the disk of this node or of a peer has no room for more data."""
+    def shortages(self) -> int:
+        """Return OVER_MEMORY and DISK_SHORT, each if this node or any connected peer has that flag."""
+        flags = OVER_MEMORY * self._health.over_memory | DISK_SHORT * self._health.room.is_short
         for peer in self._liveness.peers.values():
-            if peer.flags & DISK_SHORT:
-                return True
-        return self._health.room.is_short
+            flags |= peer.flags
+        return flags & (OVER_MEMORY | DISK_SHORT)
 
     def is_any_over_memory(self, nodes: Iterable[int]) -> bool:
         """Return whether this node or any of `nodes` is over `maxmemory`."""
-        peers = self._liveness.peers
-        for node in nodes:
-            if node in peers and peers[node].flags & OVER_MEMORY:  # A disconnected peer has no flags.
-                return True
-        return self._health.over_memory
+        return self._health.over_memory or any(self.flags_of(each) & OVER_MEMORY for each in nodes)
 
     def flags_of(self, node: int) -> int:
         """Return the health flags of this node or a peer.  A disconnected peer has none."""

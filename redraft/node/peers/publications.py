@@ -8,8 +8,7 @@ A node that has waited for the open publications of all nodes thus has the messa
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable
 from itertools import takewhile
 from math import inf
 from typing import Final
@@ -62,14 +61,6 @@ class Publications:
             assert last not in self._began_ms, "a wait covers the newest open publication too"
             then()
         assert self._began_ms or not self._waiting
-
-    @contextmanager
-    def open(self) -> Iterator[None]:
-        number = self.begin()
-        try:
-            yield
-        finally:
-            self.end(number)
 
     def end_overdue(self) -> None:
         oldest_ms, began_ms = self._now_ms() - ORDER_WAIT_MS, self._began_ms

@@ -1,8 +1,7 @@
 """Decides when a batch is sent: a small batch briefly waits for the node's other clients.
 
-A batch costs about as much as fifty commands, mostly to wake up processes and threads.  Clients that wait for
-each reply tend to split into alternating sets, each of which would pay for its own batches.  A batch that
-isn't full therefore waits:
+A batch costs about as much as fifty commands.  Clients that wait for each reply tend to split into
+alternating sets, each of which would pay for its own batches.  A batch that isn't full therefore waits:
 
 1. until the previous batches are answered, for at most `ANSWER_MS_MAX`;
 2. then until the answered clients have sent their next requests, for at most `RETURN_MS_MAX`.

@@ -183,15 +183,16 @@ class GroupGateway(GroupQueues):
         leader, term = replica.raft.leader_id, replica.raft.term
         if leader == services.context.node_id:
             return Route(leader, term, 0) if replica.can_propose else None
-        if not replica.is_voter:  # A removed replica gets no Raft messages from later leaders.
+        # A removed replica gets no Raft messages from later leaders.
+        if services.context.node_id not in replica.raft.configuration.voters and not replica.is_voter:
             claimed, claimed_term = services.liveness.claimed_leader(self.group_id)
             if claimed and (claimed_term > term or not leader):
                 leader, term = claimed, claimed_term
         return self._route_to(leader, term)
 
     def _route_to(self, leader: int, term: int) -> Route | None:
-        link_id = self._services.links.link_id(leader) if leader else 0
-        return Route(leader, term, link_id) if link_id else None
+        link = self._services.links.by_peer.get(leader)
+        return None if link is None else Route(leader, term, link.link_id)
 
     def can_delegate(self) -> bool:
         """Return whether the group has a leader that a recall would reach, and a session for this node."""

@@ -45,7 +45,7 @@ from redraft.node.requests.leased_reads import keeps_up, leased_reads_for
 from redraft.node.requests.peer_replies import ForwardedRead
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
 from redraft.node.requests.read_executor import Read, ReadExecutor
-from redraft.node.requests.thrifty import Thrifty
+from redraft.node.requests.thrifty import READ_GAP_MS, Thrifty
 from redraft.node.transport.node_messages import (
     ForwardRead,
     ReadIndexReply,
@@ -134,7 +134,7 @@ class ReadPath:
         self._request_id = node.context.incarnation << INCARNATION_SHIFT
         self.delay = BatchDelay(window, partial(node.work.touch, gateway))
         self._thrifty = Thrifty(
-            node.context, node.work.timers, self._answered_last_round, self._ask_spare_replicas
+            node.context, node.work.timers, self._answered_last_round, self._ask_spare_replicas, READ_GAP_MS
         )
         self._confirmed_round = 0
         self._bypass_until_ms = -inf

@@ -27,6 +27,9 @@ JOINED_MIN: Final = 3
 
 With fewer, the savings don't make up for losing the fastest follower's reply.
 """
+ENTRY_GAP_MS: Final = TICK_MS / JOINED_MIN
+READ_GAP_MS: Final = 100.0
+"""A leader is thrifty if its last entry or read round was this recent.  Every omitted Ping saves work."""
 RACE_EVERY_MS: Final = 200.0
 """How often a leader sends to all followers at once, so that the fastest ones form the next quorum."""
 
@@ -35,17 +38,24 @@ class Thrifty:
     """Chooses the followers that a leader can leave out of its quorum, for entries or for read rounds."""
 
     __slots__ = (
-        "_ask_all", "_context", "_last_ms", "_spare", "_timers", "_until_ms", "_up_to_date", "preferred",
+        "_ask_all", "_context", "_gap_ms", "_last_ms", "_spare", "_timers", "_until_ms", "_up_to_date",
+        "preferred",
     )  # fmt: skip
 
     def __init__(
-        self, context: NodeContext, timers: Timers, up_to_date: Callable[[Raft], list[int]], ask_all: Action
+        self,
+        context: NodeContext,
+        timers: Timers,
+        up_to_date: Callable[[Raft], list[int]],
+        ask_all: Action,
+        gap_ms: float,
     ) -> None:
         """`up_to_date` returns the candidates for the quorum.  `ask_all` is called if the quorum is late."""
         self._context = context
         self._timers = timers
         self._up_to_date = up_to_date
         self._ask_all = ask_all
+        self._gap_ms = gap_ms
         self._last_ms = self._until_ms = -RACE_EVERY_MS
         self._spare: Collection[int] = ()
         """The followers last left out of the quorum, reused for at most `thrifty_delay_ms`."""
@@ -57,10 +67,10 @@ class Thrifty:
         now_ms, delay_ms = self._context.now_ms(), self._context.config.thrifty_delay_ms
         if now_ms >= self._until_ms:
             race_ms = (self._last_ms // RACE_EVERY_MS + 1) * RACE_EVERY_MS
-            is_busy = bool(raft.spare) or now_ms - self._last_ms < TICK_MS / JOINED_MIN
+            is_busy = bool(raft.spare) or now_ms - self._last_ms < self._gap_ms
             self._spare = self._choose(raft) if is_busy and now_ms < race_ms and delay_ms > 0 else ()
             if self._spare:
-                self._until_ms = min(now_ms + delay_ms, now_ms + TICK_MS / JOINED_MIN, race_ms)
+                self._until_ms = min(now_ms + delay_ms, now_ms + ENTRY_GAP_MS, race_ms)
         self._last_ms = now_ms
         if self._spare:
             self._timers.start(self._ask_all, now_ms + delay_ms)

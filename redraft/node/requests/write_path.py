@@ -26,7 +26,7 @@ from redraft.commands.reply import REFUSED
 from redraft.node.requests.batch_delay import BatchDelay, BatchWindow, RoundTime
 from redraft.node.requests.peer_replies import sendable
 from redraft.node.requests.pending_work import GroupQueues, PathServices, Route
-from redraft.node.requests.thrifty import Thrifty
+from redraft.node.requests.thrifty import ENTRY_GAP_MS, Thrifty
 from redraft.node.transport.node_messages import BatchReply, Delegate, ForwardBatch, ForwardStatus
 from redraft.raft.core import Raft
 from redraft.replica.apply import BatchResult
@@ -65,7 +65,9 @@ class WritePath:
         self._room, self._room_due_ms = UNLIMITED, 0.0
         self.sent_ms = 0.0
         """When the last entry was proposed, or the last batch was forwarded."""
-        self.thrifty = Thrifty(node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas)
+        self.thrifty = Thrifty(
+            node.context, node.work.timers, _has_all_entries, self._send_to_spare_replicas, ENTRY_GAP_MS
+        )
 
     # ---- into the log ----
 

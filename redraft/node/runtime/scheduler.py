@@ -213,7 +213,7 @@ def _make_stacks() -> None:
 def _run_each() -> None:
     """Run tasks on this stack one after another, holding no references in between so it can be freed."""
     while True:
-        cast("greenlet", getcurrent().parent).switch()()
+        getcurrent().parent.switch()()
 
 
 # ---- what a task calls ----

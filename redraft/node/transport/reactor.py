@@ -196,7 +196,7 @@ class Reactor:
         if len(events) == 1 and events[0][0] in self._unfiltered:
             fd, mask = events[0]
             self._callbacks[fd](mask)
-        else:
+        elif events:
             callbacks, fresh = self._callbacks, self._fresh
             fresh.clear()
             for handle in self._filters:

@@ -46,7 +46,9 @@ from redraft.commands.gates import (
 )
 from redraft.commands.lists import elements
 from redraft.commands.streams import stream_trim
+from redraft.commands.table.all_commands import COMMAND_IDS
 from redraft.commands.transaction import Segment
+from redraft.storage.keyspace.keyspace import Keyspace
 
 
 class Limits(NamedTuple):
@@ -121,6 +123,7 @@ class Limits(NamedTuple):
 
 
 LIMITS: Final = Limits().pack()
+_REDRAFT: Final = COMMAND_IDS[b"redraft"]
 
 
 @lru_cache(maxsize=4)
@@ -149,14 +152,11 @@ def native_table(ctx: Context) -> Table | None:
     return keyspace.engine.native_table
 
 
-def _observed_slots(ctx: Context) -> Container[int] | None:
-    """Return the slots whose writes a migration or a long read must observe, or None if there are none.
+def _observed_slots(keyspace: Keyspace) -> Container[int]:
+    """Return the slots whose writes a migration or a long read must observe.
 
     Observers read the undo journal, which the C executor doesn't keep.
     """
-    keyspace = ctx.keyspace
-    if not ctx.write or (keyspace.tracker is None and not keyspace.readers):
-        return None
     tracked = keyspace.tracker.slots if keyspace.tracker is not None else ()
     if not keyspace.readers:
         return tracked
@@ -184,9 +184,13 @@ def execute_native(
 
     def declined(position: int, proto: int, words: list[bytes]) -> Reply | None:
         nonlocal commands
-        # An internal command always stops the C executor, so there is no need to parse the batch.
-        if checks_slots and words[0] == b"REDRAFT":
-            return None
+        if words[0] == b"REDRAFT":
+            # The writes of scripts need no check while all slots are served.  Other internal commands do.
+            if ctx.keyspace.guarded is None and words[1:2] == [b"WRITESET"]:
+                ctx.proto, ctx.slot = proto, -1
+                return execute(ctx, _REDRAFT, words)
+            if checks_slots:
+                return None
         if not commands:
             commands = scan_commands(data)
         ctx.proto, ctx.slot = proto, commands[3 * position + 1]
@@ -194,5 +198,8 @@ def execute_native(
             return None
         return execute(ctx, commands[3 * position], words)
 
-    limits = native_limits(ctx.semantics, ctx.keyspace.settings)
-    return table.execute(ctx, data, runs, limits, _observed_slots(ctx), resume, declined, checks_slots)
+    keyspace = ctx.keyspace
+    is_observed = ctx.write and (keyspace.tracker is not None or keyspace.readers)
+    observed = _observed_slots(keyspace) if is_observed else None
+    limits = native_limits(ctx.semantics, keyspace.settings)
+    return table.execute(ctx, data, runs, limits, observed, resume, declined, checks_slots)

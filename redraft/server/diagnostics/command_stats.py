@@ -16,6 +16,8 @@ from functools import partial
 from itertools import accumulate, islice
 from typing import Final
 
+from msgspec import Struct
+
 from redraft.accel.usage import KeyRanges, count_commands, notable_replies
 from redraft.base.long_reply import Reply, head_of, join_replies, whole
 from redraft.base.resp import encode_request
@@ -75,8 +77,7 @@ class Totals:
         return bounds[bisect_left(sums, sums[-1] * percent / 100)]
 
 
-@dataclass(slots=True)
-class Calls:
+class Calls(Struct):
     """The statistics record of a batch of commands that are in flight together."""
 
     began_ms: float
@@ -194,10 +195,13 @@ class CommandStats:
         """
         for (name, has_failed), count in workspace.calls.items():
             totals = self.totals[name]
-            totals.rejected_calls += count * (has_failed is None)
-            totals.calls += count * (has_failed is not None)
-            totals.script_calls += count * (has_failed is not None)
-            totals.failed_calls += count * bool(has_failed)
+            if has_failed is None:
+                totals.rejected_calls += count
+                continue
+            totals.calls += count
+            totals.script_calls += count
+            if has_failed:
+                totals.failed_calls += count
         hits, misses = workspace.lookups
         self.offsets["keyspace_hits"] += hits
         self.offsets["keyspace_misses"] += misses

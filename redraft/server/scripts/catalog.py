@@ -20,7 +20,7 @@ from redraft.commands.table.scripting import SCRIPT_CALLS
 from redraft.node.node_api import NodeApi
 from redraft.node.runtime.questions import ask
 from redraft.replica.stored_scripts import EVALUATED, FLUSHES, LIBRARIES, LOADED
-from redraft.server.scripts.calls import Call
+from redraft.server.scripts.calls import FUNCTION_CALLS, Call
 from redraft.server.scripts.interpreter_pool import Interpreters
 from redraft.storage.engine.value_record import collection_size, memory_bytes, payload
 from redraft.topology.scripts import ChangeLibraries, FlushScripts, LibraryRecord, StoreScript
@@ -61,13 +61,27 @@ class Catalog:
             lambda version, put, delete: ChangeLibraries(version, tuple(put.values()), delete),
         )
 
-    def resolve(self, calls: Sequence[Call]) -> None:
-        """Look up the script or function of each call, and set the call's `program` or `failure`.
+    def resolve_cached(self, calls: Sequence[Call]) -> bool:
+        """Set the `program` of the leading calls that need no wait, and return whether those are all."""
+        if (flushes := self._node.script_record(FLUSHES)) != self._flushes:
+            self._scripts, self._flushes = {}, flushes
+        for call in calls:
+            if not (call.failure or call.program):
+                if call.name in FUNCTION_CALLS:
+                    return False
+                name = call.words[1]
+                call.program = self._scripts.get(name if call.name in _BY_DIGEST else sha1hex(name))
+                if call.program is None:
+                    return False
+        return True
+
+    def resolve(self, calls: Sequence[Call]) -> bool:
+        """Set the `program` or `failure` of each call, and return whether that may have waited.
 
         `is_unavailable` is also set if the topology group didn't answer.
         """
-        if (flushes := self._node.script_record(FLUSHES)) != self._flushes:
-            self._scripts, self._flushes = {}, flushes
+        if self.resolve_cached(calls):
+            return False
         found: dict[tuple[bytes, bytes], Program | CommandError] = {}
         for call in calls:
             if call.failure or call.program:
@@ -87,6 +101,7 @@ class Catalog:
             else:
                 call.failure = result.reply
                 call.is_unavailable = isinstance(result, GroupError)
+        return True
 
     def _find(self, call: Call) -> Program:
         name = call.words[1]

@@ -77,21 +77,27 @@ class ScriptRunner:
 
     def receive(self, count_receivers: CountReceivers, delegation: Delegation) -> None:
         """Run the script jobs that another node has sent, unless they would wait behind a long script."""
+        self._queues.receive(delegation, partial(self._admit, count_receivers, delegation))
 
+    def _admit(self, count_receivers: CountReceivers, delegation: Delegation) -> None:
+        jobs = received_jobs(delegation, count_receivers)
+        calls = _calls_of(jobs)
+        if self.long_scripts.running or not self.catalog.resolve_cached(calls) or any(map(_FAILURE, calls)):
+            self.node.scheduler.spawn(self._admit_later, delegation, jobs, calls, may_write=True)
+        else:
+            self._queues.add(jobs, 0, delegation.size)
+
+    def _admit_later(self, delegation: Delegation, jobs: list[Job], calls: list[Call]) -> None:
         def is_occupied() -> bool:
             return not all(each.awaits_other_nodes for each in self.long_scripts.running)
 
-        def admit() -> None:
-            jobs = received_jobs(delegation, count_receivers)
-            self.catalog.resolve(calls := _calls_of(jobs))
-            if is_occupied() and delegation.payload.contended:
-                sleep()  # The script may only have waited for a core, and declined jobs would compete.
-            if is_occupied() or any(map(_FAILURE, calls)):
-                delegation.decline()
-            else:
-                self._queues.add(jobs, 0, delegation.size)
-
-        self._queues.receive(delegation, partial(self.node.scheduler.spawn, admit, may_write=True))
+        self.catalog.resolve(calls)
+        if is_occupied() and delegation.payload.contended:
+            sleep()  # The script may only have waited for a core, and declined jobs would compete.
+        if is_occupied() or any(map(_FAILURE, calls)):
+            delegation.decline()
+        else:
+            self._queues.add(jobs, 0, delegation.size)
 
     # ---- for the batches ----
 
@@ -140,9 +146,9 @@ class ScriptRunner:
             calls, has_replicas=has_replicas, is_contended=is_contended, has_conflicted=has_conflicted
         )
 
-    def prepare_to_send(self, jobs: list[Job]) -> None:
+    def prepare_to_send(self, jobs: list[Job]) -> bool:
         """Look up scripts here, where a SCRIPT FLUSH is known first, but functions where they run."""
-        self.catalog.resolve([call for call in _calls_of(jobs) if call.name not in FUNCTION_CALLS])
+        return self.catalog.resolve([call for call in _calls_of(jobs) if call.name not in FUNCTION_CALLS])
 
     def to_send(self, job: Job) -> SentJob | None:
         self.audit.pending.pop(job.caller, None)
@@ -164,5 +170,5 @@ def _have_plain_write(jobs: Sequence[Job]) -> bool:
 
 def _calls_of(jobs: Sequence[Job]) -> list[Call]:
     if set(map(type, jobs)) == {Call}:  # The usual batch needs no Python code per job.
-        return cast("list[Call]", list(jobs))
+        return list(jobs)  # type: ignore[arg-type]
     return [call for job in jobs for call in ((job,) if isinstance(job, Call) else job.calls)]

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator
 
 from redraft.base.limits import TICK_MS
 from redraft.node.control.migration_driver import CLOCK_WAIT_MS, LAG_WAITS_MAX, SlotMigration
+from redraft.raft.messages import DISK_SHORT
 from redraft.replica.replica import Replica
 from redraft.replica.state.migration import slot_copier
 from redraft.simulation.checkers.keyspace_invariants import check_keyspace
@@ -168,7 +169,7 @@ def _under_way(cluster: Cluster, topology: Topology) -> Iterator[str]:
         if node.topology.current.epoch != topology.epoch or not node.ready:
             yield f"node {process.number} is not ready, or has an old topology"
         # A failed checkpoint is retried only after a pause.
-        if node.health.is_full or node.heartbeat.is_any_short():
+        if node.health.is_full or node.heartbeat.shortages() & DISK_SHORT:
             yield f"node {process.number} has not noticed that the disks have space"
         if node.api.clients.waiting or not node.api.transactions.idle:
             yield f"node {process.number} still works on requests or transactions"

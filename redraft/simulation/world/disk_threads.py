@@ -9,13 +9,14 @@ import os
 import random
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Protocol
+from typing import Protocol, cast
 
 from redraft.base.limits import TICK_MS
 from redraft.node.node import Node
 from redraft.simulation.world.disk import SimulatedFileSystem
 from redraft.simulation.world.event_queue import MS, EventQueue
 from redraft.simulation.world.inbox import DISK
+from redraft.simulation.world.log_writer import SteppedWriter
 from redraft.storage.snapshot.worker import Done, Job, Lane, Worker
 from redraft.storage.wal import WriteAheadLog
 
@@ -113,7 +114,9 @@ class DiskThreads:
 
     def _step_log(self) -> None:
         self._host.log.step()
-        self._host.put(DISK, self._host.node.on_durable)
+        writer = cast(SteppedWriter, self._host.log._writer)
+        if writer.error() or not writer.is_muted:
+            self._host.put(DISK, self._host.node.on_durable)
         self._on_log_write()
         if not self._drive.job_delay_us:
             self._step_worker()

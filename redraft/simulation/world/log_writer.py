@@ -40,6 +40,7 @@ class SteppedWriter:
         self._mark_fd = mark_fd
         self._durable = durable
         self._error = 0
+        self.is_muted = False
         self._chain = chain
         self._sync_times = Histogram()
         self._pwrite = pwrite
@@ -49,7 +50,11 @@ class SteppedWriter:
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
         self._jobs.append(_Job(fd, offset, batch, seed, restart))
 
+    def mute(self) -> None:
+        self.is_muted = True
+
     def durable(self) -> int:
+        self.is_muted = False
         return self._durable
 
     def error(self) -> int:
@@ -66,7 +71,8 @@ class SteppedWriter:
             self._write(jobs)
         except OSError as error:
             self._error = error.errno or errno.EIO
-        os.eventfd_write(self._event_fd, 1)
+        if self._error or not self.is_muted:
+            os.eventfd_write(self._event_fd, 1)
         if not self._error and self._mark_fd >= 0:
             with suppress(OSError):  # A mark that is behind is still true.
                 write_all(self._pwrite, self._mark_fd, encode_mark_field(self._durable), 0)

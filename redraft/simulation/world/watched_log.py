@@ -32,6 +32,7 @@ class WatchedLog:
         "has_reserved_room",
         "has_room",
         "leave_free",
+        "mute",
         "options",
         "progress",
         "shortage_errno",
@@ -49,6 +50,7 @@ class WatchedLog:
         self.has_reserved_room = log.has_reserved_room
         self.has_room = log.has_room
         self.leave_free = log.leave_free
+        self.mute = log.mute
         self.options = log.options
         self.progress = log.progress
         self.shortage_errno = log.shortage_errno

@@ -10,6 +10,7 @@ Tables are large, so they are pooled.  Invariant: they contain nothing outside t
 from __future__ import annotations
 
 import weakref
+from collections import defaultdict
 from typing import Any, Final
 
 from redraft.accel.table import Overlay, Table
@@ -27,10 +28,9 @@ IDLE_TABLES_MAX: Final[Local] = 4
 class _Tables:
     """A C cache and its memtable, with the callbacks that the cache expects from its engine."""
 
-    __slots__ = ("__weakref__", "cache", "item_bytes", "memtable", "read_key")
+    __slots__ = ("__weakref__", "cache", "memtable", "read_key")
 
     def __init__(self, item_bytes: int) -> None:
-        self.item_bytes = item_bytes
         self.cache, self.memtable = Table(), Table()
         self.read_key: Any = None
         self.cache.become_cache(weakref.proxy(self), None, self.memtable, item_bytes, UNLIMITED)
@@ -41,7 +41,8 @@ class _Tables:
     on_collection_made = drop_members = _ignore
 
 
-_idle: Final[list[_Tables]] = []
+_idle: Final[defaultdict[int, list[_Tables]]] = defaultdict(list)
+"""The idle tables, by their `item_bytes`."""
 
 
 class _Members(TableMemberMap):
@@ -56,10 +57,7 @@ class _Members(TableMemberMap):
 class NativeOverlay(OverlayEngine):
     def __init__(self, source: Source, member_bytes: int = WRITE_BYTES) -> None:
         super().__init__(source, member_bytes)
-        tables = next((each for each in _idle if each.item_bytes == member_bytes), None)
-        if tables is not None:
-            _idle.remove(tables)
-        self._tables = tables or _Tables(member_bytes)
+        self._tables = idle.pop() if (idle := _idle[member_bytes]) else _Tables(member_bytes)
         self._tables.read_key = self._read_key
         self.table = self.native_table = self._tables.cache
         self._slots: dict[int, None] = {}
@@ -92,8 +90,8 @@ class NativeOverlay(OverlayEngine):
     def close(self) -> None:
         self._reset()
         self._tables.read_key = None
-        _idle.append(self._tables)
-        del _idle[:-IDLE_TABLES_MAX], self._tables, self.table, self.native_table
+        (idle := _idle[self.member_bytes]).append(self._tables)
+        del idle[:-IDLE_TABLES_MAX], self._tables, self.table, self.native_table
 
     @property
     def written_bytes(self) -> int:

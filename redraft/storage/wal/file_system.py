@@ -31,6 +31,9 @@ class Writer(Protocol):
     def submit(self, fd: int, offset: int, batch: bytearray, seed: int, restart: bool) -> None:
         """Queue a log batch and take ownership of it.  `restart` marks the first batch of a segment."""
 
+    def mute(self) -> None:
+        """Signal only failures, until the next call of `durable`."""
+
     def durable(self) -> int:
         """Return the sequence number of the last batch that has been synced."""
 

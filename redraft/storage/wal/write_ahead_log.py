@@ -182,6 +182,10 @@ class WriteAheadLog:
         """
         return self._event_fd
 
+    def mute(self) -> None:
+        """Signal only failures, until the next call of `take_durable`."""
+        self._writer.mute()
+
     def take_durable(self) -> int:
         """Return the last durable sequence number.
 

@@ -65,7 +65,7 @@ class LogFootprint:
 
     def _add_entry(self, entry: Entry) -> None:
         if entry.kind == EntryKind.BATCHES:
-            for batch in decode_batches(entry.data, decode_header(entry.data).batch_count):
+            for batch in decode_batches(entry.data):
                 self._add_requests(batch.commands)
         elif entry.kind == EntryKind.EVICT:
             self._add_keys(decode_evicted(entry.data)[1])

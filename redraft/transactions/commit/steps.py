@@ -36,6 +36,10 @@ def _ignore(_answer: Answer) -> None:
     """Discard a step's reply.  If the step was lost, the leader's transaction recovery will notice."""
 
 
+LED_MS: Final = 50.0
+"""For this long after all groups had leaders, the choice of a queue assumes that they still have."""
+
+
 class Steps:
     """Sends the protocol steps of a node's transactions to the groups' logs.
 
@@ -52,7 +56,7 @@ class Steps:
         """The ids of this node's transaction attempts that may hold locks."""
         self.overdue: list[int] = []
         """The group of each unanswered step for which a transaction has stopped waiting."""
-        self._lasting_until_ms = 0.0
+        self._lasting_until_ms = self._all_led_until_ms = 0.0
         self._submit = node.submit
         self._to_forget: dict[int, list[bytes]] = {}
         self._forget_ms, self._forget_timer = FORGET_MS, 0
@@ -64,7 +68,11 @@ class Steps:
     @property
     def expects_lasting_locks(self) -> bool:
         """Whether some keys may stay locked for longer than a request may wait."""
-        return self.node.now_ms() < self._lasting_until_ms or self.has_lost_group
+        if (now_ms := self.node.now_ms()) >= self._all_led_until_ms:
+            if self.has_lost_group:
+                return True
+            self._all_led_until_ms = now_ms + LED_MS
+        return now_ms < self._lasting_until_ms
 
     def note_lasting_lock(self) -> None:
         """Note that a request has used up much of its time on a lock, as it may behind a long script."""

@@ -30,7 +30,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_right
 from collections.abc import Callable
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import closing
 from functools import partial
 from itertools import accumulate, compress, takewhile
 from math import inf
@@ -162,14 +162,17 @@ class Batch(Generic[JobT]):
             if (message := self._message()) is None:
                 self._commit_first_jobs()
             else:
-                with self._publication():
+                publication = self._begin_publication()
+                try:
                     self._delegate(*message)
+                finally:
+                    self._node.publications.end(publication)
             self._pending.enter(BatchPhase.ROUTING)
         self._running(0)
 
-    def _publication(self) -> AbstractContextManager[None]:
-        """Have the messages of later commits wait for any that the jobs publish within the context."""
-        return self._node.publications.open() if self._kind.may_publish else nullcontext()
+    def _begin_publication(self) -> int:
+        """Have the messages of later commits wait for any that the jobs publish, until this one ends."""
+        return self._node.publications.begin() if self._kind.may_publish else 0
 
     def _commit_first_jobs(self) -> None:
         """Commit as many of the leading jobs as fit into one commit, unless a conflict sends them away."""
@@ -202,7 +205,8 @@ class Batch(Generic[JobT]):
     def _message(self) -> tuple[int, Payload] | None:
         """Return a group and the leading jobs that its leader should run, or None to run them here."""
         node, kind, jobs = self._node, self._kind, self._pending.jobs
-        if not self._may_go(jobs[0]):
+        group = self._running.name.group
+        if (group > 0 and node.leader_of(group) == node.node_id) or not self._may_go(jobs[0]):
             return None
         keys = keys_of(jobs)
         # The jobs would depend on the group of the keys that others have used, which may be lost by itself.
@@ -217,10 +221,11 @@ class Batch(Generic[JobT]):
             to_sequencer=to_sequencer,
             is_spanning=self._is_spanning,
         )
-        if not (find_destination() and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
+        destination = find_destination()
+        if not (destination and kind.favors_leader(jobs, bool(contended), self._has_conflicted)):
             return None
-        kind.prepare_to_send(jobs)
-        if (destination := find_destination()) is None:  # The route has changed during a wait.
+        # The route may change during a wait.
+        if kind.prepare_to_send(jobs) and (destination := find_destination()) is None:
             return None
         group, key, spans_groups = destination
         is_listening, size = node.change_feed.is_listening, 0
@@ -345,8 +350,11 @@ class Batch(Generic[JobT]):
             tries.to_lock |= dict.fromkeys(tries.read + keys_of(pending.jobs[: tries.jobs_max]) + found)
         reads, has_ended = self._new_reads(tries, attempt), False
         try:
-            with self._publication():  # Jobs that only read take effect with their first read.
+            publication = self._begin_publication()  # Jobs that only read take effect with their first read.
+            try:
                 has_ended = not pending.jobs or self._try(tries, attempt, reads)
+            finally:
+                self._node.publications.end(publication)
         except AllKeysNeededError:
             tries.to_lock = None
         except UnconfirmedError:
@@ -532,11 +540,13 @@ class Batch(Generic[JobT]):
 
         if self._is_spanning and self._context.groups_differ:
             timer = node.scheduler.call_later(give_way, node.overload.late_ms)
+        # The attempt's publication is overdue after a long script.
+        publication = self._begin_publication() if attempt.is_stamped else 0
         try:
-            # The attempt's publication is overdue after a long script.
-            with self._publication() if attempt.is_stamped else nullcontext():
-                return self._commit(tries, attempt, workspace, outcomes)
+            return self._commit(tries, attempt, workspace, outcomes)
         finally:
+            if publication:
+                node.publications.end(publication)
             if timer is not None:
                 node.scheduler.cancel_timer(timer)
 

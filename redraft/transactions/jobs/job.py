@@ -105,8 +105,8 @@ class JobKind(Protocol[JobT]):
     def favors_leader(self, jobs: list[JobT], is_contended: bool, has_conflicted: bool, /) -> bool:
         """Return whether the jobs should run at a delegate."""
 
-    def prepare_to_send(self, jobs: list[JobT], /) -> None:
-        """Get jobs ready to go to a delegate.  This may wait."""
+    def prepare_to_send(self, jobs: list[JobT], /) -> bool:
+        """Get jobs ready to go to a delegate, and return whether that may have waited."""
 
     def to_send(self, job: JobT, /) -> SentJob | None:
         """Describe a job for the delegate, or return None if only this node can run it."""
@@ -202,8 +202,8 @@ class TransactionKind:
     def favors_leader(self, jobs: list[Transaction], _is_contended: bool, has_conflicted: bool) -> bool:
         return jobs[0].writes or has_conflicted  # A read then joins the writes that keep its keys locked.
 
-    def prepare_to_send(self, _jobs: list[Transaction]) -> None:
-        """Do nothing, because a transaction is sent as it is."""
+    def prepare_to_send(self, _jobs: list[Transaction]) -> bool:
+        return False
 
     def to_send(self, job: Transaction) -> SentJob | None:
         commands = [(each.request, each.proto, NO_SCRIPT) for each in job.commands]

@@ -11,7 +11,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Any, Final, Generic, NamedTuple
+from typing import Any, Final, Generic
+
+from msgspec import Struct
 
 from redraft.transactions.batching.batches import Batches, RunningBatch
 from redraft.transactions.jobs.batch import SPANNING, Batch, JobContext
@@ -24,7 +26,7 @@ from redraft.transactions.requests.transaction import Sharing
 _IS_TRY: Final = attrgetter("is_blocked_try")
 
 
-class _JobQueue(NamedTuple):
+class _JobQueue(Struct, frozen=True):
     """What the jobs of a batch must have in common."""
 
     batch: Callable[..., Batch[Any]]

@@ -7,7 +7,7 @@ the rest of its delegation.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from enum import Enum, auto
+from enum import IntEnum, auto
 from itertools import groupby
 from operator import attrgetter
 from typing import Final, Generic
@@ -25,7 +25,7 @@ from redraft.transactions.workspace.workspace import Workspace
 _DELEGATION: Final = attrgetter("delegation")
 
 
-class BatchPhase(Enum):
+class BatchPhase(IntEnum):
     """What a batch is doing with its leading jobs."""
 
     ROUTING = auto()
@@ -56,7 +56,7 @@ class PendingJobs(Struct, Generic[JobT]):
     phase: BatchPhase = BatchPhase.ROUTING
 
     def enter(self, phase: BatchPhase) -> None:
-        assert phase in _NEXT_PHASES[self.phase], f"{phase} can't follow {self.phase}"
+        assert phase in _NEXT_PHASES[self.phase], f"{phase.name} can't follow {self.phase.name}"
         self.phase = phase
 
     def answer(self, first: int, outcomes: Sequence[Outcome], *, next_may_start: bool = True) -> None:

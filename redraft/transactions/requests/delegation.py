@@ -185,7 +185,8 @@ class PendingDelegation:
 
     def __init__(self, node: NodeApi, led_group: int, payload: Payload) -> None:
         assert payload.jobs
-        self._node, self.payload, self._answered = node, payload, Event[Answer]()
+        self._node, self.payload = node, payload
+        self._answered: Event[Answer] = Event()
         self._session = session = node.gateways[node.group_of_slot[payload.session_slot]]
         self._led, self._session_route, self._sent_ms = node.gateways[led_group], session.route, node.now_ms()
         route = self._led.find_route()

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib.resources import files
-from typing import Any, Final, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 from redraft.accel import lua as native
 from redraft.accel.doubles import double_text
@@ -175,7 +175,7 @@ class Interpreter:
 
     def release(self) -> None:
         """Drop the references to the last script's host, which may hold a lot of memory."""
-        self._host = self._execute = self._checkpoint = cast("Any", None)
+        self._host = self._execute = self._checkpoint = None  # type: ignore[assignment]
 
     def run(self, program: Program, words: list[bytes], key_count: int, proto: int, size: int) -> bytes:
         """Run a script or function, and return its RESP reply.  Raises CommandError or AbortError.

@@ -10,13 +10,12 @@ whose tree the workspace shares copy-on-write.  With keyspace notifications on, 
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import product
-from typing import Final, cast
+from typing import Final
 
-from redraft.accel.by_slot import SlotNumbers
 from redraft.accel.glob import matching_texts
 from redraft.accel.multiplexer import Permit
 from redraft.accel.scan import SEVERAL, key_slot
@@ -33,7 +32,6 @@ from redraft.commands.blocking.awaited_entries import Awaited, appended, are_kep
 from redraft.commands.blocking.reserved_keys import observed_keys
 from redraft.commands.blocking.wait_conditions import adds_behind, may_cut_in
 from redraft.commands.command import Command, CommandKind
-from redraft.commands.context import Context
 from redraft.commands.generic.data_types import data_type_of
 from redraft.commands.generic.database_commands import check_flush_mode, keys_in, swapped_databases
 from redraft.commands.reply import NIL, OK, array, bulk, bulk_array, integer
@@ -49,7 +47,6 @@ from redraft.replica.state.execute import count_lookups
 from redraft.replica.state.execute_native import native_limits
 from redraft.replica.state.stored_reads import ALL_KEYS, KeyUse
 from redraft.replica.state.write_sets import KeyWrite
-from redraft.storage.engine.interface import Engine
 from redraft.storage.engine.native_overlay import NativeOverlay
 from redraft.storage.engine.overlay import WRITE_BYTES, OverlayEngine
 from redraft.storage.engine.value_record import (
@@ -61,13 +58,11 @@ from redraft.storage.engine.value_record import (
     type_of,
 )
 from redraft.storage.keyspace import renaming
-from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.keyspace.observers import ChangeObserver
-from redraft.storage.keyspace.slot_weights import SlotWeights
-from redraft.topology.slots import SLOTS
 from redraft.transactions.requests.authors import Authors
 from redraft.transactions.requests.outcomes import AbortError
 from redraft.transactions.requests.plan import ClientCommand, WatchedKey
+from redraft.transactions.workspace import scratch
 from redraft.transactions.workspace.guesses import GuessingReads
 from redraft.transactions.workspace.keyspace_reads import KeyspaceReads
 from redraft.transactions.workspace.read_set import ReadSet
@@ -93,12 +88,7 @@ _SUPPLYING: Final = (_COPYING | {b"xgroup|setid"}) | {
 """Besides the writes to lists and sorted sets, these can give a blocked client an element."""
 _PLACEHOLDER: Final = bulk(b"")
 """The record with which a write set creates a key, so that its group sees a change in any case."""
-NEW_IDS: Final = 1 << 62
-"""The base of the temporary ids of collections created in a workspace, far above any group's ids."""
-_WEIGHTS: Final = SlotWeights()
-"""A write-only dummy in which all workspaces record changes to slot sizes."""
-_MODIFIED: Final = SlotNumbers()
-"""A write-only dummy for `Keyspace.modified`, which the commands in C always update."""
+_WRITING: Final = frozenset(name for name, row in COMMANDS_BY_NAME.items() if row.kind is CommandKind.WRITE)
 _TOUCHING: Final = frozenset(name for name, row in COMMANDS_BY_NAME.items() if not row.no_touch)
 _SHOWING_TIME: Final = frozenset(
     each.name for row in COMMANDS_BY_NAME.values() if row.shows_time for each in (row, *row.subcommands)
@@ -150,6 +140,11 @@ class Workspace:
     Methods may raise ConflictError or AbortError, after which the workspace is unusable.
     """
 
+    # These are set by `close`.
+    lookups: tuple[int, int]
+    """The numbers of keyspace hits and misses."""
+    _expired_fields: int
+
     def __init__(
         self, node: NodeApi, reads: GuessingReads, seed: int, member_bytes: int = WRITE_BYTES
     ) -> None:
@@ -190,14 +185,13 @@ class Workspace:
         self.authors: Authors | None = None
         if node.change_feed.is_listening:
             self.authors = Authors(lambda key: engine.is_written(key_slot(key), key))
-        self._keyspace = keyspace = Keyspace(cast("Engine", engine), (0,), (0, 0, 0), _WEIGHTS)
-        keyspace.slots, keyspace.collections_made, keyspace.writing = range(SLOTS), NEW_IDS, True
-        keyspace.settings, keyspace.modified = settings, _MODIFIED
+        self._context = context = scratch.take_context(engine)
+        self._keyspace = keyspace = context.keyspace
+        keyspace.settings = settings
         if settings.event_classes:
             keyspace.changes = ChangeRecorder(keyspace)
         if rules := node.change_rules.for_workspaces():
             keyspace.capture = ChangeCapture(keyspace, rules)
-        self._context = context = Context(keyspace)
         context.prefetch = reads.prefetch
         context.begin(
             now_ms=0, write=True, seed=seed, version=node.semantics, memory_bytes_max=node.write_memory
@@ -225,15 +219,17 @@ class Workspace:
         if self._overlay is not None:
             self._overlay.close()
         self.engine.close()
-        self._keyspace.capture = None  # The two refer to each other.
+        keyspace = self._keyspace
+        self.lookups, self._expired_fields = (keyspace.hits, keyspace.misses), keyspace.expired_fields
+        scratch.give_back(self._context)
+        del self._context, self._keyspace
         for name, count in self._calls_in_c.items():
             self.calls[name, False] += count
 
     @property
     def has_written(self) -> bool:
         """Whether a write command has run.  Reads can also change the workspace, by removing expired keys."""
-        kinds = (COMMANDS_BY_NAME[name].kind for name in self._calls_in_c)
-        return self._has_written or CommandKind.WRITE in kinds
+        return self._has_written or not _WRITING.isdisjoint(self._calls_in_c)
 
     def count_writes(self) -> int:
         """Return the number of write commands that scripts have called so far."""
@@ -423,14 +419,9 @@ class Workspace:
             self.events.setdefault(self.reads.slot_map[key_slot(event[1])], []).append(event)
             self._deferred_bytes += len(event[1]) + WRITE_BYTES
 
-    @property
-    def lookups(self) -> tuple[int, int]:
-        """The numbers of keyspace hits and misses, which are complete only once the workspace is closed."""
-        return self._keyspace.hits, self._keyspace.misses
-
     def take_expired_fields(self) -> int:
         """Return and reset the number of expired hash fields removed, so that only one group counts them."""
-        count, self._keyspace.expired_fields = self._keyspace.expired_fields, 0
+        count, self._expired_fields = self._expired_fields, 0
         return count
 
     def _use_clock_of(self, slot: int) -> None:
@@ -614,16 +605,16 @@ class WorkspaceUsage:
 
     def __init__(self, node: NodeApi, reads: ReadSet, seed: int) -> None:
         self._node, self._reads, self._seed = node, reads, seed
-        self.uses: Counter[bytes] = Counter()
+        self.uses: defaultdict[bytes, int] = defaultdict(int)
 
     def idle_seconds(self, key: bytes) -> int | None:
         """Return a key's OBJECT IDLETIME, which is 0 if the workspace has accessed the key."""
         seconds = self._recorded(key)[0]
-        return 0 if seconds and self.uses[key] else seconds
+        return 0 if seconds and key in self.uses else seconds
 
     def frequency(self, key: bytes) -> int | None:
         """Return a key's OBJECT FREQ, including the workspace's uncommitted accesses."""
-        counter, count, seed = self._recorded(key)[1], self.uses[key], self._seed
+        counter, count, seed = self._recorded(key)[1], self.uses.get(key, 0), self._seed
         if counter is None:
             return None
         if self._reads.view_of(key_slot(key)).records.get(key) is None:  # The first access created the key.

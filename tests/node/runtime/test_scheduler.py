@@ -5,7 +5,7 @@ import weakref
 
 import pytest
 
-from redraft.node.runtime.periodic import EVERY_TICK, Periodic
+from redraft.node.runtime.periodic import EVERY_TICK, PROMPTLY, Periodic
 from redraft.node.runtime.scheduler import Event, Scheduler, current_task, defer, sleep, wait, wait_until
 
 
@@ -112,6 +112,16 @@ def test_a_table_runs_each_row_at_its_period():
     for now_ms in (0, 20, 40):
         table.run(now_ms)
     assert "".join(seen) == "abbab"
+
+
+@pytest.mark.parametrize(("hurries", "times"), [(False, [0, 100, 200]), (True, list(range(0, 220, 20)))])
+def test_a_prompt_row_runs_at_every_tick_only_while_its_table_hurries(hurries, times):
+    seen = []
+    table = Periodic([(PROMPTLY, lambda: seen.append(now_ms))])
+    table.hurries = hurries
+    for now_ms in range(0, 220, 20):
+        table.run(now_ms)
+    assert seen == times
 
 
 def test_stacks_do_not_grow_from_one_generation_of_tasks_to_the_next(scheduler):

@@ -309,4 +309,4 @@ def test_entry_has_the_room_once_all_members_can_read_it(version, room):
     payload = encode_payload(1, 2, {"hash": (b"a",)}, [batch], version, room_bytes=7)
     header = decode_header(payload)
     assert (header.room_bytes, header.deny_oom) == (room, {"hash": (b"a",)})
-    assert len(decode_batches(payload, header.batch_count)) == 1
+    assert len(decode_batches(payload, header)) == 1

@@ -73,6 +73,7 @@ class Disk:
         """Whether a full log still has some of its own reserve."""
         self.stuck = False
         """Nothing becomes durable any more."""
+        self.is_muted = False
         self.uncached: dict[int, int] = {}
         self.sequence = self.durable = 0
         self._flushed: dict[MemoryLog, int] = {}
@@ -101,7 +102,11 @@ class Disk:
         self.durable = self.sequence
         return True
 
+    def mute(self) -> None:
+        self.is_muted = True
+
     def take_durable(self) -> int:
+        self.is_muted = False
         return self.durable
 
     def progress(self) -> tuple[int, int, int]:
@@ -128,6 +133,7 @@ class Disk:
     def crash(self) -> None:
         self.groups = {gid: log.crash(0) for gid, log in self.groups.items()}
         self.sequence = self.durable = 0
+        self.is_muted = False
 
 
 class Link:
@@ -333,7 +339,8 @@ class Cluster:
                 node.on_frame(sender, group, message)
                 moved = True
         if self.rng.random() < 0.5 and self.disks[number].sync():
-            node.on_durable()
+            if not self.disks[number].is_muted:
+                node.on_durable()
             moved = True
         if self.rng.random() < 0.5 and self.workers[number].step():
             self.workers[number].take_done()

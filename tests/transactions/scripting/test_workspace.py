@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
+from itertools import chain
 from pathlib import Path
 from random import Random
 
@@ -24,7 +25,7 @@ from redraft.storage.engine.value_record import collection_id, with_id
 from redraft.storage.keyspace import budget
 from redraft.storage.keyspace.keyspace import Keyspace
 from redraft.storage.stores import registry
-from redraft.transactions.workspace import workspace
+from redraft.transactions.workspace import scratch, workspace
 from tests.rules import checks, transaction_rules
 from tests.support.campaign import seeds
 from tests.support.commands.executors import new_context, without_packing
@@ -210,8 +211,19 @@ def test_workspace_leaves_nothing_behind(site: Site) -> None:
     script = "redis.call('sdiffstore', 'b', 'a') return redis.call('sismember', 'b', 'x')"
     assert client.ask("EVAL", script, "0") == b":0\r\n"
     assert client.ask("SCARD", "b") == b":200\r\n"
-    for tables in native_overlay._idle:
+    for tables in chain.from_iterable(native_overlay._idle.values()):
         assert (tables.cache.used_slots(), tables.memtable.used_slots()) == ([], [])
+
+
+def test_next_script_gets_a_ready_context_without_the_counts_of_the_last(site: Site) -> None:
+    client, script = site.client(), "redis.call('select', 1) redis.call('get', 1) redis.call('sadd', 2, 1)"
+    client.ask("EVAL", script, "0")
+    used = scratch._idle[-1]
+    context = scratch.take_context(OverlayEngine(None))
+    keyspace = context.keyspace
+    assert context is used
+    assert (keyspace.misses, keyspace.key_count, keyspace.databases.keys) == (0, 0, {})
+    assert (context.usage, context.prefetch, keyspace.collections_made) == (None, None, scratch.NEW_IDS)
 
 
 def test_commands_on_all_keys_see_the_writes_of_the_script(site: Site) -> None:
