@@ -161,8 +161,9 @@ def test_benchmarks_latency_keeps_its_rate(directory: Path) -> None:
     page.run("latency", "--rate", "200", "--rounds", "1", "--seconds", "1", "--json", out, "--dir", directory)
     document = json.loads(out.read_text())
     rounds = [each for row in document["results"] for each in row["rounds"]]
-    assert [each["requests"] >= 150 and 0 < each["p50_ms"] <= each["p99_ms"] for each in rounds] == [True] * 4
-    (table,) = page_tables.BY_HEADING[page_tables.LATENCY](document)
+    assert [each["requests"] >= 150 and 0 < each["p50_ms"] <= each["p99_ms"] for each in rounds] == [True] * 6
+    assert all(each["cpu_us"] > 0 for each in rounds)
+    table, _cpu_times = page_tables.BY_HEADING[page_tables.LATENCY](document)
     assert table[0] == ["Workload", "Valkey", "redraft"]
 
 
@@ -216,7 +217,7 @@ def test_page_writes_one_run_to_the_readme_and_the_manual() -> None:
         results = Results(PEER)
         for case in cases:
             for number, system in enumerate((PEER, DEFAULT, *systems)):
-                results.add(case, system, Rate(4000 >> number, 1 + number, 5 + number, 1000))
+                results.add(case, system, Rate(4000 >> number, 1 + number, 5 + number, 1000, 100 << number))
         return results.document({}, {})
 
     loads = [
@@ -230,7 +231,7 @@ def test_page_writes_one_run_to_the_readme_and_the_manual() -> None:
     }
     basic = [each for each in EVERYDAY if each.suits_etcd]
     documents = {
-        page_tables.LATENCY: paired(basic),
+        page_tables.LATENCY: paired([Workload(name, "") for name in page_tables.PACED]),
         page_tables.PEERS: paired(basic, page_tables.REPLICATED, Etcd.name),
         page_tables.QUEUES: paired([Workload("BullMQ", "")]),
         page_tables.MIXED: {"results": loads},
