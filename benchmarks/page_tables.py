@@ -230,7 +230,7 @@ def footprint(document: Document) -> list[Table]:
 
 
 BY_HEADING: Final[dict[str, Callable[[Document], list[Table]]]] = {
-    LATENCY: lambda document: [latencies(document, PACED), cpu_times(document, PACED)],
+    LATENCY: lambda document: [cpu_times(document, PACED), latencies(document, PACED)],
     PEERS: peers,
     QUEUES: queues,
     MIXED: mixed,

@@ -163,7 +163,7 @@ def test_benchmarks_latency_keeps_its_rate(directory: Path) -> None:
     rounds = [each for row in document["results"] for each in row["rounds"]]
     assert [each["requests"] >= 150 and 0 < each["p50_ms"] <= each["p99_ms"] for each in rounds] == [True] * 6
     assert all(each["cpu_us"] > 0 for each in rounds)
-    table, _cpu_times = page_tables.BY_HEADING[page_tables.LATENCY](document)
+    _cpu_times, table = page_tables.BY_HEADING[page_tables.LATENCY](document)
     assert table[0] == ["Workload", "Valkey", "redraft"]
 
 

@@ -424,6 +424,7 @@ class WriteAheadLog:
                 self.sync()
         finally:
             self._closed = True
+            self._waiting.clear()
             self._writer.stop()
             self._allocator.stop()
             for full_segment in self._full_segments:
