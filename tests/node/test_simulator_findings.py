@@ -11,7 +11,8 @@ from redraft.accel import usage
 from redraft.node.node import Node
 from redraft.node.transport.keyspace_messages import KeysUsed
 from redraft.node.transport.node_messages import ReadIndexRequest
-from redraft.raft.messages import InstallSnapshotReply, RevokeLease
+from redraft.node.transport.snapshot_messages import SnapshotOffer
+from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply, RevokeLease
 from redraft.replica.topology_applier import reason_of
 from redraft.topology.state import Announce, Remove
 from tests.rules import checks, raft_rules
@@ -247,3 +248,26 @@ def test_late_work_for_a_removed_group_is_ignored() -> None:
     node.flush()
     assert not node.work.to_pump
     assert node.key_usage._shares(KeysUsed(usage.uses_of([b"a"]))) == []
+
+
+def test_stale_replies_to_chunks_do_not_multiply_the_snapshot(made: Make) -> None:
+    cluster = made(1, "hash", settings={"log_tail_bytes": 0, "snapshot_log_bytes": 8192})
+    cluster.elect()
+    leader = cluster.leader()
+    late, node = others(cluster, leader)[0], cluster.nodes[leader]
+    cluster.crash(late)
+    fill(cluster, leader, 200)
+    cluster.run(3000)
+    cluster.start(late)
+    assert cluster.catch(5000, lambda: any(in_transit(InstallSnapshot, cluster, leader, late)))
+    chunk = in_transit(InstallSnapshot, cluster, leader, late)[0]
+    for _ in range(50):
+        node.on_frame(late, 1, InstallSnapshotReply(chunk.term, chunk.index, chunk.snapshot_term, 0, False))
+    assert len(in_transit(SnapshotOffer, cluster, leader, late)) <= 1
+    run_until_converged(cluster)
+
+
+def in_transit(kind: type, cluster: Cluster, sender: int, receiver: int) -> list:
+    return [
+        each for group, each in cluster.links[sender, receiver].queue if type(each) is kind and group == 1
+    ]

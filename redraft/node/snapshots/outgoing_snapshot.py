@@ -20,7 +20,7 @@ from redraft.base.plurals import counted
 from redraft.node.peers.peer_links import Links
 from redraft.node.runtime.context import NodeContext
 from redraft.node.runtime.pacer import TokenBucket
-from redraft.node.runtime.scheduler import wait
+from redraft.node.runtime.scheduler import sleep, wait
 from redraft.node.snapshots.snapshot_sources import SnapshotSource
 from redraft.node.transport.snapshot_messages import TRANSFER_ID_MIN, DelegatedOffer, SnapshotOffer
 from redraft.raft.messages import InstallSnapshot, InstallSnapshotReply
@@ -186,7 +186,10 @@ class OutgoingSnapshot:
                 if reply.done:
                     return True
                 if has_answered and (reply.offset < self.acked or (self.sent and not reply.offset)):
-                    return False  # The follower has lost data, or this reply is stale.
+                    # The follower has lost data, or this reply is stale.  Each chunk in flight gets such a
+                    # reply, and must not have all chunks sent again.
+                    sleep()
+                    return False
                 if reply.offset < source.released:
                     raise StartOverError("the receiver lost what it had received")
                 if not has_answered and self._is_end_of_stream(reply.offset):
