@@ -60,18 +60,25 @@ def test_store_refuses_reads_that_would_wait(on_disk: Path) -> None:
 
     On a file system that can't refuse, every read waits.
     """
-    with closing(filled("rocksdb", on_disk)) as store:
-        assert store.tells_waits == tells_waits(on_disk / "CURRENT")
-        refusals = 0
-        for key in list(ITEMS)[::10]:  # a fast disk may have answered before the kernel looks again
-            drop_page_cache(on_disk)
-            try:
-                assert store.get_many([key], wait=False) == [ITEMS[key]]
-            except BlockingIOError:
-                refusals += 1
-                assert store.get_many([key]) == store.get_many([key], wait=False) == [ITEMS[key]]
-        assert bool(refusals) == store.tells_waits
-        assert not damage_note(on_disk)
+
+    def count_refusals(path: Path) -> int:
+        path.mkdir()
+        with closing(filled("rocksdb", path)) as store:
+            assert store.tells_waits == tells_waits(path / "CURRENT")
+            refusals = 0
+            for key in list(ITEMS)[::10]:
+                drop_page_cache(path)
+                try:
+                    assert store.get_many([key], wait=False) == [ITEMS[key]]
+                except BlockingIOError:
+                    refusals += 1
+                    assert store.get_many([key]) == store.get_many([key], wait=False) == [ITEMS[key]]
+            assert not damage_note(path)
+            return refusals
+
+    # A fast disk may answer every read before the kernel looks again, and the store then has them cached.
+    has_refused = any(count_refusals(on_disk / str(number)) for number in range(10))
+    assert has_refused == tells_waits(on_disk / "0" / "CURRENT")
 
 
 @pytest.mark.parametrize("kind", registry.STORES)
