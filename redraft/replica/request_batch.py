@@ -219,18 +219,6 @@ def encode_payload(
 def decode_header(payload: bytes) -> PayloadHeader:
     """Return a payload's header; raises OutdatedError for an unknown semantics version."""
     version, flags, bits, clock_ms, seed = PAYLOAD_HEADER.unpack_from(payload)
-    count, memory, on_disk, trailers = _decode_flags(version, flags, bits)
-    header = PayloadHeader(
-        version, flags & FLAG_DENY_OOM != 0, count, clock_ms, seed, len(payload), memory, on_disk
-    )
-    if trailers:
-        _read_trailers(header, payload, trailers)
-    return header
-
-
-@lru_cache(maxsize=256)
-def _decode_flags(version: int, flags: int, bits: int) -> tuple[int, int, bool, int]:
-    """Return the count of batches, the memory limit, ON_DISK, and the flags and bits that mark trailers."""
     if version not in semantics.RELEASED:
         if version < semantics.NEWEST:
             raise OutdatedError(
@@ -247,7 +235,11 @@ def _decode_flags(version: int, flags: int, bits: int) -> tuple[int, int, bool, 
     trailers = bits & known
     on_disk = bits >= ON_DISK and version >= SLICED_REMOVALS
     count = bits - trailers - ON_DISK * on_disk
-    return count, memory, on_disk, trailers | flags & (FLAG_SETTINGS | FLAG_RESERVED)
+    deny_oom = flags & FLAG_DENY_OOM != 0
+    header = PayloadHeader(version, deny_oom, count, clock_ms, seed, len(payload), memory, on_disk)
+    if trailers := trailers | flags & (FLAG_SETTINGS | FLAG_RESERVED):
+        _read_trailers(header, payload, trailers)
+    return header
 
 
 def _read_trailers(header: PayloadHeader, payload: bytes, trailers: int) -> None:
