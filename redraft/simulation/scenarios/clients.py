@@ -72,7 +72,7 @@ def groups_have_different_offsets(stage: Stage) -> None:
     stage.wait(60_000, lambda: stage.process(1).node.context.cluster_time.is_settled)
     stage.faults.machines.advance_group_clock(stage.replica(1), 10 * STEP_MS)
     stage.write(1)
-    stage.until(lambda: stage.replica(1).applier.clock_offset_ms, "the new offset")
+    stage.until(lambda: stage.replica(1).applier.clock_offset_ms > STEP_MS, "the new offset")
     first, second = names_in_each_group(stage.cluster, b"renamed", 1)
     before = stage.call(3, [b"SET", first, b"", b"EX", b"1000"], [b"PEXPIRETIME", first])[-1]
     for source, target in ((first, second), (second, first)):
